@@ -185,13 +185,18 @@ const WALK_CHECK: usize = 32;
 /// The cell and the state in which a lease was last seen. It is a hint: each use checks that the
 /// cell still holds that lease.
 ///
-/// | lease | upper half of `location` | lower half | `state` |
-/// |---|---|---|---|
-/// | in the table | hash | head | the cell's state |
-/// | a permit in the table | number of permits, hash | head | the cell's state |
-/// | a session's, in the table | kind of mode, hash | head | the same, tagged `GUARDED_SESSION` |
-/// | a deferred one without a lock-delay | kind of mode, hash | head | the cell's state |
-/// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - hold number |
+/// It is two whole words and no enum, so that a guard can keep it in two atomics, and a plain
+/// release can use it without decoding it. Exactly one of three tests is true of it:
+///
+/// | test | lease | upper half of `location` | lower half | `state` |
+/// |---|---|---|---|---|
+/// | `is_plain` | in the table | hash | head | the cell's |
+/// | | a permit in the table | number of permits, hash | head | the cell's |
+/// | `is_in_session` | a session's | kind of mode, hash | head | the cell's, as `GUARDED_SESSION` |
+/// | | deferred | kind of mode, hash | head | the same, or the cell's: see `deferred.rs` |
+/// | `is_queued` | its first hold | code of mode | 0 | `u64::MAX` - hold |
+/// | | a later hold | code of mode | `LATER_HOLD` | `u64::MAX` - hold |
+/// | | in a lane | seat, code of mode | 0 | `u64::MAX` - hold |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`.
@@ -273,16 +278,28 @@ impl Handle {
     pub(crate) fn hold(self) -> u64 {
         // A guard stores `location` and `state` one after the other, so a first hold may have
         // the state of the cell that its lease has left.
-        if self.cell() == 0 && self.location & LATER_HOLD != 0 {
+        if self.is_queued() && self.location & LATER_HOLD != 0 {
             u64::MAX - self.state
         } else {
             FIRST_HOLD
         }
     }
 
-    /// The code, if the key's queue holds the lease.
+    /// Whether the key's queue holds the lease.
+    #[inline]
+    pub(crate) fn is_queued(self) -> bool {
+        self.cell() == 0
+    }
+
+    /// Whether the lease was in the table, and neither in a session nor deferred.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn is_plain(self) -> bool {
+        !self.is_in_session() && !self.is_queued()
+    }
+
+    /// The code of the mode, if the key's queue holds the lease.
     pub(crate) fn queued_code(self) -> Option<u64> {
-        (self.cell() == 0).then_some(self.location >> 32)
+        self.is_queued().then_some(self.location >> 32)
     }
 
     #[inline]

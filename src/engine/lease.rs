@@ -68,7 +68,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         now: Timestamp,
         dropped: bool,
     ) -> Result<(), LeaseMiss> {
-        if handle.queued_code().is_some()
+        if handle.is_queued()
             && (self.engine.queues()).release_queued(handle, (key, token), now, Releasing::Any)
         {
             return Ok(());
@@ -172,7 +172,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         if handle.is_in_session() {
             return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
         }
-        if handle.queued_code().is_some() {
+        if handle.is_queued() {
             let deadline = self
                 .engine
                 .queues()
@@ -263,7 +263,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// was transferred.
     pub(crate) fn owned_until(self, name: &GrantId) -> Option<Tick> {
         let seen = self.validate(name, self.engine.time.now()).ok()?;
-        if seen.handle.queued_code().is_none() {
+        if !seen.handle.is_queued() {
             return Some(seen.contents.deadline);
         }
         self.engine.queues().read_holder(name, |holder| {

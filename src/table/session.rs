@@ -137,7 +137,7 @@ impl Handle {
     #[inline]
     pub(crate) fn is_in_session(self) -> bool {
         // No other tag has all bits of `SESSION`, except `GUARDED_SESSION`.
-        self.state & SESSION == SESSION && self.cell() != 0
+        self.state & SESSION == SESSION && !self.is_queued()
     }
 
     /// Of a handle in a session.

@@ -156,7 +156,7 @@ impl<L: Layout> Engine<L> {
         token: Token,
     ) -> Result<(), ReleaseFailure> {
         let now = self.time.now_for(deadline);
-        if !handle.is_in_session() && handle.queued_code().is_none() {
+        if handle.is_plain() {
             if !self.time.is_coarse()
                 && self.time.vouches_for_all(now)
                 && self.release_by_word(now, handle, None, deadline, token)
@@ -352,7 +352,7 @@ impl<L: Layout> Engine<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop_changed(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         unlikely();
-        if handle.is_in_session() || handle.queued_code().is_some() || self.observers.is_on() {
+        if !handle.is_plain() || self.observers.is_on() {
             return self.drop_slow(handle, key, token, now);
         }
         self.drop_in_place_or_slow(handle, key, token, now);

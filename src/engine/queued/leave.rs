@@ -25,7 +25,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 hold: acquired.handle.hold(),
                 ..self.engine.name(key, acquired.token)
             };
-            if acquired.handle.queued_code().is_none() || !self.cancel_hold(&name) {
+            if !acquired.handle.is_queued() || !self.cancel_hold(&name) {
                 self.release_untaken(key, &acquired);
             }
             waiter.take();

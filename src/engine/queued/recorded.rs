@@ -19,7 +19,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         key: Key,
         token: Token,
     ) -> Option<CellContents> {
-        if handle.queued_code().is_none()
+        if !handle.is_queued()
             && let Some(lease) = self.engine.table.unchanged_lease(handle, key, token)
         {
             return Some(lease);
@@ -30,7 +30,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline(never)]
     fn plain_lease_slow(self, handle: Handle, key: Key, token: Token) -> Option<CellContents> {
         let engine = self.engine;
-        if handle.queued_code().is_some()
+        if handle.is_queued()
             && let Some(seat) = handle.seat()
             && let Some(lease) = engine.queues.0.lanes.lease(key, token, Seat(seat))
         {
