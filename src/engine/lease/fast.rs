@@ -1,4 +1,31 @@
 //! The fast paths of a lease that exists: the table answers at once, or nothing has happened.
+//!
+//! # Releases
+//!
+//! There are three ways to release a lease through its handle. Its state decides which one works:
+//!
+//! | state of the lease | way | function |
+//! |---|---|---|
+//! | its bucket is as its grant left it | by word: rule `word-release` | `release_by_word` |
+//! | its cell is as the handle saw it | in place: rule `handle-release` | `release_in_place` |
+//! | moved, over, observed, in a session, or queued | general | `release_any` |
+//!
+//! Each kind of caller has one function, which tries these ways from left to right. One without
+//! the general way leaves that to its caller.
+//!
+//! | caller | function | by word | in place | general |
+//! |---|---|---|---|---|
+//! | `Lease::release`, where it is inlined | `release_simple` | yes | no | no |
+//! | its fallback | `release_guarded` | unless the clock is coarse | yes | yes |
+//! | the drop of a guard | `release_dropped` | yes | yes | yes |
+//! | a batch of guards | `release_in_chunk` | yes | yes | yes |
+//! | a transaction, for one lock | `release_fast` | yes | yes | no |
+//! | a transaction, for a run of locks | `release_unchanged` | yes, or in a lane | no | no |
+//! | a record on a node | `release_recorded` | yes | yes | no |
+//!
+//! Each has a `#[cold]` fallback of its own where it needs one, so that the code that is inlined
+//! into the user's has few calls. A release by token has no handle: it begins with
+//! `release_by_key_fast`.
 
 use std::time::Duration;
 
@@ -157,6 +184,7 @@ impl<L: Layout> Engine<L> {
     ) -> Result<(), ReleaseFailure> {
         let now = self.time.now_for(deadline);
         if handle.is_plain() {
+            // With a coarse clock, `release_simple` has tried this. It reads no other clock.
             if !self.time.is_coarse()
                 && self.time.vouches_for_all(now)
                 && self.release_by_word(now, handle, None, deadline, token)
@@ -165,7 +193,7 @@ impl<L: Layout> Engine<L> {
             }
             if !self.observers.is_on()
                 && self.leases().is_sure(key, now)
-                && self.release_in_place(handle, token, now)
+                && self.release_in_place(self.take_fast(), handle, token, now)
             {
                 if self.leases().released_in_table(key) {
                     return Ok(());
@@ -174,21 +202,6 @@ impl<L: Layout> Engine<L> {
             }
         }
         self.release_any(handle, key, token, now, false)
-    }
-
-    /// [`release_simple`](Self::release_simple) and its fallback in one call, for tests.
-    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
-    pub(crate) fn release(
-        &self,
-        located: (Handle, Option<Cell<'_>>),
-        deadline: Tick,
-        key: Key,
-        token: Token,
-    ) -> Result<(), ReleaseFailure> {
-        if self.release_simple(located, deadline, token) {
-            return Ok(());
-        }
-        self.release_guarded(located.0, deadline, key, token)
     }
 
     /// Releases for a guard that is dropped. If a panic drops it, its hold has ended uncleanly.
@@ -202,7 +215,13 @@ impl<L: Layout> Engine<L> {
     ) {
         let now = self.time.now_for(deadline);
         if !self.release_by_word(now, handle, cell, deadline, token) {
-            self.drop_changed(handle, key, token, now);
+            unlikely();
+            // Each branch is one call. A second one after it would cost the caller registers.
+            if !handle.is_plain() || self.observers.is_on() {
+                self.drop_slow(handle, key, token, now);
+            } else {
+                self.drop_in_place_or_slow(handle, key, token, now);
+            }
         }
     }
 
@@ -238,10 +257,7 @@ impl<L: Layout> Engine<L> {
         {
             return true;
         }
-        let Some(state) = self.take_recorded() else {
-            return false;
-        };
-        self.release_in_place_with(state, handle, token, now)
+        self.release_in_place(self.take_recorded(), handle, token, now)
     }
 
     /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as
@@ -256,6 +272,7 @@ impl<L: Layout> Engine<L> {
             return 0;
         };
         let mut released = 0;
+        // Under a limit on leases, each release has to be uncounted. This loop does not do that.
         if !state.is_limited {
             for (handle, key, token) in leases.map(parts) {
                 let cell = self.table.cell(handle.cell());
@@ -348,24 +365,17 @@ impl<L: Layout> Engine<L> {
         self.finish_slow(state, self.time.now());
     }
 
-    /// All other drops. The caller makes one call: a second one after it would cost registers.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn drop_changed(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
-        unlikely();
-        if !handle.is_plain() || self.observers.is_on() {
-            return self.drop_slow(handle, key, token, now);
-        }
-        self.drop_in_place_or_slow(handle, key, token, now);
-    }
-
+    /// The drop of a plain lease whose bucket has changed.
     #[cold]
     #[inline(never)]
     fn drop_in_place_or_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
-        if !self.release_in_place(handle, token, now) {
+        if !self.release_in_place(self.take_fast(), handle, token, now) {
             self.drop_slow(handle, key, token, now);
         }
     }
 
+    /// The general way for a drop. On a coordinating node, it goes to the coordinator if that has
+    /// the guard.
     #[cold]
     #[inline(never)]
     fn drop_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
@@ -380,6 +390,7 @@ impl<L: Layout> Engine<L> {
         let _ = self.release_any(handle, key, token, now, true);
     }
 
+    /// The general way for a batch, out of line.
     #[cold]
     #[inline(never)]
     fn release_slow(
@@ -392,6 +403,7 @@ impl<L: Layout> Engine<L> {
         self.release_any(handle, key, token, now, false)
     }
 
+    /// The general way, for a lease in any state.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_any(
         &self,
@@ -402,8 +414,10 @@ impl<L: Layout> Engine<L> {
         dropped: bool,
     ) -> Result<(), ReleaseFailure> {
         let leases = self.leases();
+        // A drop has no result, so it need not know whether its lease was in force.
         if dropped || leases.is_sure(key, now) {
             match leases.release_slow(handle, key, token, now, dropped) {
+                // The lease may have left with its shard, which is another error than its end.
                 Err(_) if self.shards().has_exported() => {}
                 released => return released.map_err(ReleaseFailure::Ended),
             }
@@ -411,6 +425,8 @@ impl<L: Layout> Engine<L> {
         leases.release_in_doubt(handle, key, token, dropped)
     }
 
+    /// The fallback of [`release_fast`](Self::release_fast). Unlike a release by word, it has to
+    /// check for an export (`holder.rs`).
     #[cold]
     #[inline(never)]
     fn release_in_place_only(
@@ -422,27 +438,23 @@ impl<L: Layout> Engine<L> {
     ) -> bool {
         let leases = self.leases();
         leases.is_sure(key, now)
-            && self.release_in_place(handle, token, now)
+            && self.release_in_place(self.take_fast(), handle, token, now)
             && leases.released_in_table(key)
     }
 
-    /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
+    /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket. `state` is
+    /// `None` while the caller's fast paths are off.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn release_in_place(&self, handle: Handle, token: Token, now: Timestamp) -> bool {
-        let Some(state) = self.take_fast() else {
-            return false;
-        };
-        self.release_in_place_with(state, handle, token, now)
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn release_in_place_with(
+    fn release_in_place(
         &self,
-        mut state: Box<ThreadState>,
+        state: Option<Box<ThreadState>>,
         handle: Handle,
         token: Token,
         now: Timestamp,
     ) -> bool {
+        let Some(mut state) = state else {
+            return false;
+        };
         let released = self
             .table
             .release_in_place(&mut state, handle, token, |deadline| {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::engine::ticks::Timeline;
-use crate::engine::{Engine, EngineOptions};
+use crate::engine::{Engine, EngineOptions, ReleaseFailure};
 use crate::error::AcquireError;
 use crate::queue::{AcquireRequest, Acquired, EnterResult, PlainRequest};
-use crate::table::{GrantId, Narrow};
+use crate::table::{GrantId, Handle, Narrow};
 use crate::types::{Nanos, OwnerId, Tick, Token};
 use crate::{Key, ManualClock};
 
@@ -132,10 +132,10 @@ impl World {
         let inside = self.inside[key].swap(0, Ordering::SeqCst);
         assert_eq!(inside, granted.token.0, "I1: another holder came in");
         let released = if random.bool() {
-            engine.release((handle, None), until, raw, token)
+            release(engine, handle, until, raw, token)
         } else {
             let released = engine.leases().release_by_key(&name, engine.time.now());
-            released.map_err(crate::engine::ReleaseFailure::Ended)
+            released.map_err(ReleaseFailure::Ended)
         };
         assert_eq!(released, Ok(()), "I3: ended early");
     }
@@ -166,12 +166,30 @@ impl World {
         assert_eq!(held.len(), count, "a key of this thread alone was held");
         for (key, granted) in held {
             let key = Key::from_raw(key as u128);
-            let released =
-                self.engine
-                    .release((granted.handle, None), granted.deadline, key, granted.token);
+            let released = release(
+                &self.engine,
+                granted.handle,
+                granted.deadline,
+                key,
+                granted.token,
+            );
             assert_eq!(released, Ok(()), "I3");
         }
     }
+}
+
+/// Releases as a guard does.
+fn release(
+    engine: &Engine<Narrow>,
+    handle: Handle,
+    deadline: Tick,
+    key: Key,
+    token: Token,
+) -> Result<(), ReleaseFailure> {
+    if engine.release_simple((handle, None), deadline, token) {
+        return Ok(());
+    }
+    engine.release_guarded(handle, deadline, key, token)
 }
 
 #[test]
