@@ -134,7 +134,7 @@ use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
-use self::observe::{Observers, Scan};
+use self::observe::{FastPath, Observers, Scan};
 pub(crate) use self::queued::{Glance, JoinRequest};
 use self::queued::{QueueHandler, QueuedKeys, RequestHandler};
 use self::registry::CounterRegistry;
@@ -257,7 +257,7 @@ impl<L: Layout> Engine<L> {
             .with_routes(options.routes)
             .with_names(options.introspection);
         let table = table.with_capacity_limit(options.max_leases.is_some());
-        let role = match &*table.routes {
+        let kind = match &*table.routes {
             Some(_) => observe::EngineKind::Node,
             None => observe::EngineKind::Manager,
         };
@@ -270,7 +270,7 @@ impl<L: Layout> Engine<L> {
             timers: ExpiryTimers::new(&options.time),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
-            observers: Observers::new(options.introspection, has_fast_paths.then_some(id), role),
+            observers: Observers::new(options.introspection, has_fast_paths.then_some(id), kind),
             capacity: LeaseCapacity::new(options.max_leases, L::MAX_LEASES),
             shards: EngineShards::new(),
             seam: Seam::new(),
@@ -366,13 +366,13 @@ impl<L: Layout> Engine<L> {
     /// Takes this thread's state, if that is in the slot and the engine has fast paths.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_fast(&self) -> Option<Box<ThreadState>> {
-        thread_state::take_if(|state| state.is_of(self.observers.fast_id()))
+        thread_state::take_if(|state| state.is_of(self.observers.id_for(FastPath::General)))
     }
 
     /// The same for the lock of a record. A thread that serves several nodes turns between them.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_recorded(&self) -> Option<Box<ThreadState>> {
-        thread_state::take_or_switch(self.observers.recorded_id())
+        thread_state::take_or_switch(self.observers.id_for(FastPath::Recorded))
     }
 
     /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f`

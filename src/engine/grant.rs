@@ -29,6 +29,7 @@ use std::time::Duration;
 pub(crate) use self::denied::Denied;
 pub(super) use self::slow::GrantHandler;
 use super::Engine;
+use super::observe::FastPath;
 use super::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
@@ -80,8 +81,8 @@ impl<L: Layout> Engine<L> {
         checks: GateChecks<'_>,
     ) -> Option<Result<LocatedLease<'_>, AcquireError>> {
         let id = match checks {
-            GateChecks::Ungated => self.observers.ungated_id(),
-            _ => self.observers.unlabelled_id(),
+            GateChecks::Ungated => self.observers.id_for(FastPath::Ungated),
+            _ => self.observers.id_for(FastPath::Unlabelled),
         };
         let state = self.take_for(&plain, id)?;
         Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, checks))
@@ -344,7 +345,7 @@ impl<L: Layout> Engine<L> {
         plain: &PlainRequest,
         given: Given<'_>,
     ) -> Option<Result<LocatedLease<'_>, AcquireError>> {
-        let mut state = self.take_for(plain, self.observers.fast_id())?;
+        let mut state = self.take_for(plain, self.observers.id_for(FastPath::General))?;
         let answer = self.ask_chain(&mut state, self.table.hash(plain.key), plain, given);
         match self.conclude(state, answer, false) {
             Ok(answer) => Some(answer),
@@ -396,7 +397,7 @@ impl<L: Layout> Engine<L> {
         plain: PlainRequest,
         mode: Mode,
     ) -> Option<LocatedLease<'_>> {
-        let mut state = self.take_for(&plain, self.observers.unlabelled_id())?;
+        let mut state = self.take_for(&plain, self.observers.id_for(FastPath::Unlabelled))?;
         let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
         // No refusal is wanted.
         let answer = self.table.grant_fast(
@@ -418,7 +419,7 @@ impl<L: Layout> Engine<L> {
     /// Grants a lease on a key without a name, if the key is open in the thread's lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_open(&self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
-        let mut state = self.take_for(plain, self.observers.fast_id())?;
+        let mut state = self.take_for(plain, self.observers.id_for(FastPath::General))?;
         let hash = self.table.hash(plain.key);
         let acquired =
             self.queues()
@@ -434,7 +435,7 @@ impl<L: Layout> Engine<L> {
         plain: &PlainRequest,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
+        let Some(mut state) = self.take_for(plain, self.observers.id_for(FastPath::General)) else {
             return self.grant_general(plain, Mode::Exclusive, given);
         };
         let hash = self.table.hash(plain.key);
@@ -456,7 +457,7 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
+        let Some(mut state) = self.take_for(plain, self.observers.id_for(FastPath::General)) else {
             return self.grant_general(plain, mode, given);
         };
         let hash = self.table.hash(plain.key);

@@ -7,7 +7,7 @@
 //! (`queued/observed.rs`). The wheel does not end expired leases itself, but notes their keys for
 //! the thread that takes that lock.
 //!
-//! An engine that is not observed pays nothing for this: the fast paths compare the engine's number
+//! An engine that is not observed pays nothing for this: the fast paths compare the engine's id
 //! anyway, and that comparison fails while the engine is observed.
 //!
 //! A fast path that is under way while the first observer comes may emit no event.
@@ -33,24 +33,16 @@ const NO_FAST_PATHS: u64 = super::identity::NO_ENGINE;
 /// The event streams, and the switch of the fast paths.
 #[derive(Debug)]
 pub(crate) struct Observers {
-    /// `on` and `fast_id` change under this lock.
+    /// `on` and `ids` change under this lock.
     streams: Mutex<Vec<Arc<Stream>>>,
     on: AtomicBool,
     /// Changes under that lock, too.
     has_streams: AtomicBool,
-    /// The id that the fast paths look for in the thread's state.
-    fast_id: AtomicU64,
-    /// Replaces `fast_id` for the locks of records. A coordinating node has only these fast paths.
-    recorded_id: AtomicU64,
-    /// `recorded_id` while the engine is not observed.
+    /// For each [`FastPath`], the id that it looks for in the thread's state.
+    ids: [AtomicU64; FastPath::ALL.len()],
+    /// The id of the fast paths that are allowed, while the engine is not observed.
     unobserved_id: u64,
-    /// Replaces `fast_id` for the grants that write no label. Under introspection, none takes these
-    /// paths.
-    unlabelled_id: AtomicU64,
-    /// Replaces `fast_id` for the grants that write no label and pass no gate. A node never takes
-    /// that path.
-    ungated_id: AtomicU64,
-    role: EngineKind,
+    kind: EngineKind,
     /// The guards take their locks by the coordinator. Changes under the lock of `streams`.
     coordinates: AtomicBool,
     introspection: bool,
@@ -63,23 +55,45 @@ pub(super) enum EngineKind {
     Node,
 }
 
+/// The groups of fast paths, by what they leave out.
+///
+/// Each fast path has to check that the thread's state is of this engine. It compares the state's
+/// id with that of its group, so switching a group off costs no further test.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FastPath {
+    /// The locks of records. They emit no event.
+    Recorded,
+    /// All paths that also ask no coordinator, and leave out nothing else.
+    General,
+    /// Grants that also write no label.
+    Unlabelled,
+    /// Grants that also pass no gate.
+    Ungated,
+}
+
+impl FastPath {
+    const ALL: [Self; 4] = [
+        Self::Recorded,
+        Self::General,
+        Self::Unlabelled,
+        Self::Ungated,
+    ];
+}
+
 impl Observers {
     /// `fast_id` is the engine's id, unless its settings rule out the fast paths for good.
-    pub(super) fn new(introspection: bool, fast_id: Option<u64>, role: EngineKind) -> Self {
+    pub(super) fn new(introspection: bool, fast_id: Option<u64>, kind: EngineKind) -> Self {
         let is_on = introspection && REPORTS_ENDS;
         let observers = Self {
             streams: Mutex::new(vec![]),
             on: AtomicBool::new(is_on),
             has_streams: AtomicBool::new(false),
-            fast_id: AtomicU64::new(NO_FAST_PATHS),
-            recorded_id: AtomicU64::new(NO_FAST_PATHS),
+            ids: FastPath::ALL.map(|_| AtomicU64::new(NO_FAST_PATHS)),
             unobserved_id: match fast_id {
                 Some(id) if !is_on => id,
                 _ => NO_FAST_PATHS,
             },
-            unlabelled_id: AtomicU64::new(NO_FAST_PATHS),
-            ungated_id: AtomicU64::new(NO_FAST_PATHS),
-            role,
+            kind,
             coordinates: AtomicBool::new(false),
             introspection,
         };
@@ -93,48 +107,44 @@ impl Observers {
         self.on.load(Ordering::Relaxed)
     }
 
-    /// The engine's id while it may take fast paths. Otherwise an id that no engine has.
+    /// The engine's id while it may take that path. Otherwise an id that no engine has.
     #[inline]
-    pub(super) fn fast_id(&self) -> u64 {
-        self.fast_id.load(Ordering::Relaxed)
+    pub(super) fn id_for(&self, path: FastPath) -> u64 {
+        self.ids[path as usize].load(Ordering::Relaxed)
     }
 
-    #[inline]
-    pub(super) fn unlabelled_id(&self) -> u64 {
-        self.unlabelled_id.load(Ordering::Relaxed)
+    /// Whether the engine may take that path while it is not observed.
+    fn allows(&self, path: FastPath) -> bool {
+        let grants_alone = || !self.coordinates.load(Ordering::Relaxed);
+        let needs_labels = self.introspection;
+        let has_gates = self.kind == EngineKind::Node;
+        match path {
+            FastPath::Recorded => true,
+            FastPath::General => grants_alone(),
+            FastPath::Unlabelled => !needs_labels && grants_alone(),
+            FastPath::Ungated => !needs_labels && !has_gates,
+        }
     }
 
-    #[inline]
-    pub(super) fn ungated_id(&self) -> u64 {
-        self.ungated_id.load(Ordering::Relaxed)
-    }
-
-    #[inline]
-    pub(super) fn recorded_id(&self) -> u64 {
-        self.recorded_id.load(Ordering::Relaxed)
-    }
-
+    /// Gives that id to each path that is allowed.
     fn set_fast_id(&self, id: u64) {
-        self.recorded_id.store(id, Ordering::SeqCst);
-        // The other fast paths ask no coordinator.
-        if self.coordinates.load(Ordering::Relaxed) {
-            return;
-        }
-        self.fast_id.store(id, Ordering::SeqCst);
-        if !self.introspection {
-            self.unlabelled_id.store(id, Ordering::SeqCst);
-        }
-        if !self.introspection && self.role == EngineKind::Manager {
-            self.ungated_id.store(id, Ordering::SeqCst);
+        for path in FastPath::ALL {
+            if self.allows(path) {
+                self.ids[path as usize].store(id, Ordering::SeqCst);
+            }
         }
     }
 
-    /// Switches the fast paths off for good, but for those of records.
+    /// Switches the fast paths of a node off for good, but for those of records. The others would
+    /// grant without asking the coordinator.
     pub(super) fn start_coordinating(&self) {
         let _streams = self.streams.lock();
         self.coordinates.store(true, Ordering::Relaxed);
-        self.fast_id.store(NO_FAST_PATHS, Ordering::SeqCst);
-        self.unlabelled_id.store(NO_FAST_PATHS, Ordering::SeqCst);
+        for path in FastPath::ALL {
+            if !self.allows(path) {
+                self.ids[path as usize].store(NO_FAST_PATHS, Ordering::SeqCst);
+            }
+        }
     }
 
     /// A new stream that buffers `capacity` events. Either [`close`](Self::close) finds it, or it

@@ -62,7 +62,7 @@ mod watch;
 use std::task::Waker;
 
 pub(crate) use self::join::{Glance, JoinRequest};
-use super::observe::ObservedChange;
+use super::observe::{FastPath, ObservedChange};
 use super::session::LiveSessions;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, EngineBase};
@@ -253,7 +253,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
     ) -> Option<R> {
         let engine = self.engine;
-        let state = thread_state::take_or_switch(engine.observers.fast_id())?;
+        let state = thread_state::take_or_switch(engine.observers.id_for(FastPath::General))?;
         let hash = engine.table.hash(key);
         let stripe = engine.queues.0.lock(hash);
         self.with_locked(state, stripe, (key, hash), engine.time.now(), f)

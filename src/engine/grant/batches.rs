@@ -4,6 +4,7 @@
 
 use super::{CHUNK, LocatedLease};
 use crate::engine::Engine;
+use crate::engine::observe::FastPath;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
@@ -77,7 +78,7 @@ impl<L: Layout> Engine<L> {
         wanted: impl Iterator<Item = (Key, Mode)>,
         mut take: impl FnMut(Key, Mode, &Acquired),
     ) {
-        let state = self.take_for(plain, self.observers.fast_id());
+        let state = self.take_for(plain, self.observers.id_for(FastPath::General));
         let Some(mut state) = state.or_else(|| self.take_first_for(plain)) else {
             return;
         };
@@ -149,6 +150,6 @@ impl<L: Layout> Engine<L> {
         // The engine may have no fast paths.
         thread_state::put_back(self.take_fast()?);
         self.with_cold(self.time.now(), |thread| self.table.restock(thread));
-        self.take_for(plain, self.observers.fast_id())
+        self.take_for(plain, self.observers.id_for(FastPath::General))
     }
 }

@@ -7,6 +7,7 @@
 use super::hot_key::HandedOver;
 use super::{LockedKey, QueueHandler};
 use crate::engine::after_op;
+use crate::engine::observe::FastPath;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::queue::{QueueStripe, QueuedLease, Releasing, Seat};
 use crate::sync::{MutexGuard, wake};
@@ -58,7 +59,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         which: (Handle, Releasing),
     ) -> bool {
         let engine = self.engine;
-        let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
+        let Some(mut state) =
+            thread_state::take_or_switch(engine.observers.id_for(FastPath::General))
+        else {
             return false;
         };
         let hash = engine.table.hash(key);

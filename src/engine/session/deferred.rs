@@ -43,6 +43,7 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::SessionHandler;
 use crate::engine::grant::MAX_AT_LEAST;
+use crate::engine::observe::FastPath;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{LazyStripes, stripes};
 use crate::queue::{LockName, PlainRequest, QueueTimer, SessionCore};
@@ -224,7 +225,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     ) -> Option<R> {
         let engine = self.engine;
         let now = engine.time.now();
-        let mut state = thread_state::take_or_switch(engine.observers.fast_id())
+        let mut state = thread_state::take_or_switch(engine.observers.id_for(FastPath::General))
             .or_else(|| self.take_first())?;
         // The manager must be able to grant a lease of that length now.
         let is_valid = state.last.is_of(now, plain.ttl) || engine.stamp(&mut state, now, plain.ttl);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::SessionHandler;
+use crate::engine::observe::FastPath;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::ticks::Timeline;
 use crate::engine::{LocatedLease, lease_times};
@@ -37,7 +38,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         if !may_defer(mode, &options) {
             return None;
         }
-        let mut state = engine.take_for(&plain, engine.observers.unlabelled_id())?;
+        let mut state = engine.take_for(&plain, engine.observers.id_for(FastPath::Unlabelled))?;
         if let Some((ask, deferral)) = self.prepare(&mut state, &plain, mode, &options)
             && let ChainGrant::Granted(granted, cell) = engine
                 .table

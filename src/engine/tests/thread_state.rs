@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::clock::{Clock, ManualClock};
 use crate::engine::identity::{NO_ENGINE, number};
+use crate::engine::observe::FastPath;
 use crate::engine::thread_state;
 use crate::{LockManager, Timestamp};
 
@@ -266,7 +267,7 @@ fn fast_paths_are_off_while_the_engine_is_observed() {
     let locks = manager(ManualClock::new());
     let is_short = || {
         let engine = locks.engine();
-        let fast_id = engine.observers.fast_id();
+        let fast_id = engine.observers.id_for(FastPath::General);
         (!engine.observers.is_on(), fast_id == engine.id)
     };
     assert_eq!(is_short(), (true, true));

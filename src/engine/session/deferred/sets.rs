@@ -26,6 +26,7 @@
 use smallvec::SmallVec;
 
 use super::{DeferredKind, DeferredList, DeferredRecord, RecordedLease, own_list};
+use crate::engine::observe::FastPath;
 use crate::engine::session::{LiveSessions, MIN_POLL_TICKS, SessionHandler};
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{Engine, EngineBase};
@@ -164,7 +165,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         let Some(set) = *guarded else {
             return false;
         };
-        let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
+        let Some(mut state) =
+            thread_state::take_or_switch(engine.observers.id_for(FastPath::General))
+        else {
             return false;
         };
         let mut list = engine.sessions.deferred.lock(set.session);
