@@ -338,12 +338,10 @@ impl<L: Layout> Engine<L> {
         WaitHandler::new(self)
     }
 
-    #[inline]
     pub(crate) fn scan(&self) -> Scan<'_, L> {
         Scan::new(self)
     }
 
-    #[inline]
     pub(crate) fn authority(&self) -> AuthorityHandler<'_, L> {
         AuthorityHandler::new(self)
     }

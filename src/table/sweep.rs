@@ -185,7 +185,6 @@ impl<L: Layout> Table<L> {
     /// or have no lease. One thread at a time scans.
     ///
     /// If `sweep` sweeps nothing, a lease is missed whose copy was under way at the start.
-    #[inline]
     pub(crate) fn scan_keys<E>(
         &self,
         sweep: impl FnOnce() -> Result<(), E>,

@@ -23,7 +23,6 @@ pub(crate) struct AuthorityHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> AuthorityHandler<'e, L> {
-    #[inline]
     pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }
