@@ -413,3 +413,36 @@ fn shuttle_a_shard_grants_exactly_up_to_its_limit() {
         assert_eq!(leases.iter().flatten().count(), 2);
     });
 }
+
+/// A limit is set or cleared while its shard is frozen and exported. The call is refused, or the
+/// export has its effect.
+///
+/// Fails if `set_limit` does not read the gate again after its mark.
+#[test]
+fn shuttle_a_limit_is_refused_or_exported() {
+    check(|| {
+        let world = World::node();
+        let (had, clears) = (toss(), toss());
+        if had {
+            world.locks.set_limit(KEY, 2).expect("served");
+        }
+        let setter = world.spawn(move |world| match clears {
+            true => world.locks.clear_limit(KEY),
+            false => world.locks.set_limit(KEY, 3),
+        });
+        assert_eq!(world.shards().freeze(&[Span::from(0)]), Ok(()));
+        let export = world.shards().export(&Span::from(0), Epoch(2));
+        let exported = export
+            .expect("frozen")
+            .content
+            .limits
+            .first()
+            .map(|limit| limit.1);
+        match join(setter) {
+            Ok(()) => assert_eq!(exported, (!clears).then_some(3)),
+            Err(crate::LimitError::NotServed { .. }) => {}
+            Err(other) => panic!("{other:?}"),
+        }
+        world.close_shard();
+    });
+}
