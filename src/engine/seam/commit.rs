@@ -20,10 +20,10 @@ pub(crate) enum CommitFailure {
 
 /// The answer that a caller waits for: a clock reading until which all its locks are safe.
 #[derive(Debug)]
-pub(crate) struct Commit(Mutex<CommitProgress>);
+pub(crate) struct Commit(Mutex<AwaitedCommit>);
 
 #[derive(Debug)]
-struct CommitProgress {
+struct AwaitedCommit {
     /// The number of journals that have yet to answer.
     missing: usize,
     result: Result<Timestamp, CommitFailure>,
@@ -32,7 +32,7 @@ struct CommitProgress {
 
 impl Commit {
     pub(crate) fn new(missing: usize, result: Result<Timestamp, CommitFailure>) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(CommitProgress {
+        Arc::new(Self(Mutex::new(AwaitedCommit {
             missing,
             result,
             waker: None,
