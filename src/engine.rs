@@ -263,7 +263,8 @@ impl<L: Layout> Engine<L> {
         };
         let identity = identity::EngineIdentity::new()?;
         let id = identity.id();
-        // The fast paths may skip tokens.
+        // A fast path may give a higher token than the one that was asked for, which an exact table
+        // must not.
         let has_fast_paths = !options.origin.exact;
         let base = EngineBase {
             seed: options.seed,

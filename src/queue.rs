@@ -240,7 +240,8 @@ pub(crate) fn add_weak<T>(list: &mut Vec<T>, new: T, is_there: impl Fn(&T) -> bo
     if list.len() == list.capacity() {
         std::hint::cold_path();
         list.retain(is_there);
-        // Half of the list is free until the next time.
+        // Keeps half of the list free. Otherwise a list of items that stay would be checked in full
+        // for each new one.
         list.reserve(list.len() + 1);
     }
     list.push(new);
@@ -586,6 +587,8 @@ impl KeyQueue {
         }
         let held = self.upgraded_by(request)?.mode;
         let wanted = held.join(request.mode);
+        // The same leases block all upgraders of a class, so the first of each stands for the
+        // others (`wait_list.rs`).
         let others = if self.upgraders.is_long() {
             self.upgraders.firsts()
         } else {

@@ -30,6 +30,7 @@ const KEPT_ENDS: usize = 8;
 /// Does all deferred work in the thread's state, including the work that this causes in turn.
 #[cold]
 pub(super) fn do_deferred_work<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
+    // One pass is not enough: serving a queue may grant or end further leases.
     while thread.has_deferred_work() {
         schedule_moved(engine, thread);
         if std::mem::take(&mut thread.spilled) {

@@ -99,7 +99,8 @@ impl<L: Layout> Engine<L> {
     ) -> Result<LocatedLease<'_>, AcquireError> {
         match self.grant_fast(plain, mode, GateChecks::Inlined) {
             Some(answer) => answer,
-            // A copy: the original stays in registers.
+            // The braces make a copy. A reference to the original would force it out of registers
+            // on the fast path too.
             None => Ok(self.locate(slow(self, &{ plain }, mode)?)),
         }
     }
@@ -399,7 +400,7 @@ impl<L: Layout> Engine<L> {
     ) -> Option<LocatedLease<'_>> {
         let mut state = self.take_for(&plain, self.observers.id_for(FastPath::Unlabelled))?;
         let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
-        // No refusal is wanted.
+        // The caller has no use for a refusal, so the last closure keeps the table from making one.
         let answer = self.table.grant_fast(
             &mut state,
             &ask,

@@ -76,7 +76,7 @@ pub(super) fn first_due(
 ) -> Option<Tick> {
     let tick = time.tick_of(now);
     let left = deadline.ticks_since(tick);
-    // A quarter, since it takes no division.
+    // Any earlier tick will do. A quarter is a shift, while a third would be a division.
     let part = time.ticks_in(nanos(ttl) / 4).min(left / 4).max(1);
     (left >= MIN_RENEWED_TICKS).then_some(tick + part)
 }

@@ -492,7 +492,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         if self.thread.observed {
             let change = ObservedChange::of_range(kind, lock, granted);
             self.base.events().emit(self.thread, &change);
-            // Only the queues of keys use that.
+            // `emit` has noted an end there, which only the queue of a key may act on.
             self.thread.last_end = None;
         }
     }
@@ -510,7 +510,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             return;
         };
         let set = match state.timer {
-            // A timer that fires too early is set again then.
+            // A timer that is set to an earlier tick can stay: it is set again when it fires.
             Some(timer) if (self.thread.tick + 1..=due).contains(&timer.set_to) => return,
             Some(QueueTimer { cell, .. }) => Some((cell, base.table.set_timer(cell, due))),
             // Without a cell the space does without: each operation sweeps it, and tries again.

@@ -57,7 +57,7 @@ impl WaiterAnswer {
         self.state = AtomicU32::new(WAITING);
         let locked = self.locked.get_mut();
         debug_assert!(locked.waker.is_none() && locked.error.is_none());
-        // It has nothing to drop.
+        // The old waker is `None`. An assignment would still test it, in order to drop it.
         std::mem::forget(std::mem::replace(&mut locked.waker, waker));
     }
 

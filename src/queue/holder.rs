@@ -397,6 +397,7 @@ impl QueuedLease {
             !self.has_given_up_part && self.holds.lasting(tick) == [number]
         } else {
             let mut lasting = self.holds.lasting(tick).into_iter();
+            // The holds of a session have even numbers: see `session_holds`.
             self.owner == part.owner && lasting.all(|own| own.is_multiple_of(2))
         };
         let is_free = self.session.is_none() || self.is_in_automatic_part();

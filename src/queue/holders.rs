@@ -1,7 +1,7 @@
 //! All leases that a key's queue holds.
 //!
 //! Most are only granted and released, however many share the key. So they are in a list without an
-//! order, with bounds of the ticks at which any of them is due. Only a search among many builds an
+//! order, with bounds of the ticks at which any of them is due. Only a search among many builds a
 //! [`QueuedLeaseIndex`], which goes again when it has not been read for a while. So each operation
 //! takes amortized time in the logarithm of their number at most, if not said otherwise.
 
@@ -292,6 +292,7 @@ impl QueuedLeases {
         if !self.upgraded.is_empty() {
             self.upgraded.remove(&holder.token);
         }
+        // A list this small has neither `places` nor an index, and too little memory to free.
         if self.all.capacity() <= MANY / 2 {
             return;
         }
@@ -302,10 +303,13 @@ impl QueuedLeases {
             }
         }
         let len = self.len();
-        // By then it has cost as much as a new one would.
+        // After that many changes without a search, keeping the index up to date has cost as much
+        // as building it anew.
         if (self.index.get()).is_some_and(|index| index.unread_changes.get() > len) {
             self.index.take();
         }
+        // Half of the length at which they are built, so that a queue near that length does not
+        // build and drop them again and again.
         if len < MANY / 2 {
             self.places = HashMap::default();
             self.index.take();
@@ -570,6 +574,8 @@ impl QueuedLeases {
         if tick < self.due.min(self.sessions_until.get()) {
             return over;
         }
+        // The index knows only the leases' own deadlines. If a session may have ended, each lease
+        // has to be read.
         if tick < self.sessions_until.get()
             && let Some(index) = self.index()
         {
@@ -596,6 +602,8 @@ impl QueuedLeases {
                     over.push((holder.token, loss));
                 }
             }
+            // The list has no order of its own. Sorting makes the order of the ends depend on the
+            // tokens only.
             over.sort_unstable_by_key(|&(token, _)| token);
             let ends = self.unordered().map(QueuedLease::sure_until);
             self.sessions_until.set(ends.fold(Tick::ENDLESS, Tick::min));

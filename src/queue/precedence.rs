@@ -80,6 +80,7 @@ impl Queues {
             return number;
         }
         let next = &self.written().counts.next_number;
+        // The waiter takes the last of these numbers. The others are for transactions that pass it.
         let reserved = next.fetch_add(PASSES + 1, Ordering::Relaxed);
         if of_run.is_none() || weight(waiter) != of_run {
             queue.run_start = reserved;

@@ -233,6 +233,7 @@ impl WaitList {
                 if let Some(waiter) = indexed.by_number.get(&number) {
                     firsts.push(waiter);
                 }
+                // Skips the other waiters of this class.
                 next = indexed.by_class.range((class, u64::MAX)..).next();
             }
         }
@@ -269,6 +270,8 @@ impl WaitList {
         let Some(indexed) = &self.indexed else {
             return;
         };
+        // The index is by rank and number. With these numbers, the bounds exclude all waiters of
+        // their own ranks.
         let start = start.map(|rank| (rank, u64::MAX));
         let end = end.map(|rank| (rank, 0));
         for (_, number) in indexed.by_rank.range((start, end)) {
@@ -353,6 +356,8 @@ impl WaitList {
             return false;
         }
         if in_tail.is_some() {
+            // A removal moves the waiters on its shorter side. Deep in a long list, many removals
+            // would take quadratic time, so the list moves to the index first.
             if at.min(self.tail.len() - at) <= FEW {
                 self.tail.remove(at);
                 return true;

@@ -130,7 +130,7 @@ impl Waiter {
     /// Drops the caller's reference to a waiter whose answer it has taken.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn recycle(self: Arc<Self>) {
-        // In a model, it would outlive its execution.
+        // Under a model checker, a spare waiter would outlive the execution that has made it.
         if !MODELLED
             && self.is_reusable
             && self.session_of_set.get().is_none()

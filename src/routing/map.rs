@@ -217,6 +217,7 @@ impl ShardMap {
             if record.span.start() < span.start() {
                 self.insert(record.part(record.span.start(), span.start()));
             }
+            // An empty end means that the span has no upper bound, so nothing is left behind it.
             if !span.end().is_empty() && record.span.has(span.end()) {
                 self.insert(record.part(span.end(), record.span.end()));
             }

@@ -119,7 +119,8 @@ impl RankIndex {
         for (span, rank) in ranked.clone() {
             has_slots &= span.as_slots().is_some();
             let first = bucket(span.identity(), by_identity.len());
-            // Without a hole, it is found by its position.
+            // The probe does not wrap around. A span that finds no free entry is left out, and is
+            // then found by its position.
             if let Some(hole) = by_identity[first..].iter_mut().find(|own| own.is_none()) {
                 *hole = Some((span.identity(), rank));
             }

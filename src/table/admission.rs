@@ -95,6 +95,7 @@ impl<L: Layout> Table<L> {
         if token < ask.at_least {
             return None;
         }
+        // Under a limit on leases the bound is zero, so this one test covers those limits too.
         if version > local.bound.get() {
             unlikely();
             return self
@@ -302,7 +303,7 @@ impl<L: Layout> Table<L> {
         local: &TableLocal,
         cell: Cell<'_>,
     ) -> Result<(), Option<Key>> {
-        // The cell is the thread's now.
+        // The release has made the cell this thread's own, so its key can't change.
         match &*self.routes {
             Some(routes) if self.counts_leases && !routes.uncount_fast(cell.key()) => {
                 Err(Some(cell.key()))

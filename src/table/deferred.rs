@@ -225,7 +225,8 @@ impl<L: Layout> Table<L> {
         if local.free.peek().is_none()
             && let Some(cell) = self.refill(local)
         {
-            // The rest of the batch is not for grants.
+            // Gives back the rest of the batch, or grants could use the cells that are kept for
+            // copies.
             self.spill(local);
             self.give_cell(local, cell);
         }

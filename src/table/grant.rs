@@ -372,6 +372,9 @@ impl<L: Layout> Table<L> {
             }
             let cell = self.cell(at.cell());
             let state = cell.state::<L>();
+            // A lease of another key, or its mark, is passed. So are a few dead cells behind a kept
+            // one. A killed or frozen cell needs work first, and a mark of this key needs its
+            // queue.
             if state.is_held() {
                 if cell.key() == ask.key {
                     on_lease(at.cell(), cell, state)?;
@@ -702,7 +705,7 @@ impl<L: Layout> Table<L> {
                         return ChainWalk::Expired(at.cell(), state);
                     }
                     if contents.mode.kind() == EXCLUSIVE {
-                        // There is no other.
+                        // An exclusive lease is the only one of its key, so the walk can stop.
                         return ChainWalk::Held(contents);
                     }
                     sharers += 1;

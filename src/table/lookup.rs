@@ -355,7 +355,7 @@ impl<L: Layout> Table<L> {
                 }
                 index += 1 << bits;
             }
-            // In a smaller one, a bucket is several classes.
+            // In an array smaller than 2^bits, a bucket has the keys of other classes too.
             into.leases
                 .retain(|lease| self.hash(lease.key) as usize & class_mask == class);
             into.marked
@@ -396,10 +396,13 @@ impl<L: Layout> Table<L> {
                 }
                 at = cell.next();
                 steps += 1;
+                // Rule `bounded-walks`.
                 if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
                     continue 'again;
                 }
             }
+            // Rule `by-key`: a shared lease deep in the chain can end without a change of the
+            // bucket, so its state is read again.
             if bucket.load_in_order::<L>() == word
                 && shared
                     .iter()

@@ -469,6 +469,7 @@ impl<L: Layout> Table<L> {
                 let cell = self.cell(at);
                 let state = cell.state::<L>();
                 if meant(state) && cell.key() == key {
+                    // Rule `by-key`: the cell may have been recycled while it was read.
                     if bucket.load_in_order::<L>() != word {
                         continue 'again;
                     }
@@ -476,6 +477,7 @@ impl<L: Layout> Table<L> {
                 }
                 at = cell.next();
                 steps += 1;
+                // Rule `bounded-walks`.
                 if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
                     continue 'again;
                 }

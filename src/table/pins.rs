@@ -340,6 +340,7 @@ impl PinStripe {
             };
             self.kept.pop();
             match self.by_key.get(&key).map(|name| name.kept_until) {
+                // The name has been kept for longer since this entry was made.
                 Some(later) if later > tick => self.kept.push(Reverse((later, key))),
                 _ => self.change_slow(key, &|name| {
                     name.kept_until = Tick::ZERO;

@@ -153,7 +153,7 @@ impl<L: Layout> Table<L> {
     ) -> bool {
         let cell = self.cell(handle.cell());
         let state = handle.state::<L>();
-        // In the order of `release`.
+        // Rule `handle-release`: the bucket is loaded before the state.
         let word = local.array.bucket(handle.hash()).load_in_order::<L>();
         let lease = cell.contents(state);
         let hash = self.hash(lease.key);

@@ -143,6 +143,7 @@ impl<L: Layout> Table<L> {
             at = cell.next();
         }
         let longest = longest?;
+        // Rule `by-key`: the values of the walk mean nothing if the bucket has changed.
         let has_seen_all = at == 0 && bucket.load_in_order::<L>() == word;
         (has_seen_all && is_live(longest.deadline)).then_some(longest)
     }

@@ -80,6 +80,7 @@ impl<L: Layout> Table<L> {
             let key = cell.key();
             let kind = cell.owner().0;
             let deadline = state.deadline(cell.era());
+            // The cell may have been freed and reused meanwhile. Then these words are of two lives.
             if cell.state::<L>() != state {
                 continue;
             }

@@ -212,6 +212,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> WheelTurn<'_, C, L> {
                 if let Some(cell) = head.checked_sub(1) {
                     let (word, links) = self.cells.words(cell);
                     *head = WheelLink::Slot.next_in(links);
+                    // Without a branch: each cell is written, and the next one overwrites it unless
+                    // it is due.
                     due[count % AHEAD] = cell;
                     count +=
                         usize::from(WheelWord(word.load(Ordering::Relaxed)).tick() <= self.now);

@@ -76,6 +76,7 @@ fn put_keys<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(
         if !restorer.is_import {
             restorer.engine.spaces().note_stray(key);
         }
+        // A lock-delay or a limit is kept by the key's queue, so such a key needs one.
         let is_marked = content.delay_of(key).is_some() || content.limit_of(key).is_some();
         if !is_marked && Saved::fit_table(leases) {
             for lease in leases {
@@ -85,6 +86,7 @@ fn put_keys<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(
             restorer.restore_queue(key, leases, content)?;
         }
     }
+    // A free key may have a lock-delay or a limit too. The loop above has not seen it.
     for key in content.marked_keys() {
         let held = content.leases.binary_search_by_key(&key, |lease| lease.key);
         if held.is_err() {

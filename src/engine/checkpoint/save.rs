@@ -93,6 +93,8 @@ impl<'e, L: Layout> Saver<'e, L> {
                 for holder in holders.filter(|holder| !over.contains_key(&holder.token)) {
                     let before = self.leases.len();
                     self.save_holder(key, holder, tick);
+                    // A lease is saved as one entry for each hold. Its attributes go with the first
+                    // one.
                     if let Some(first) = self.leases.get_mut(before)
                         && !holder.attributes.is_default()
                     {

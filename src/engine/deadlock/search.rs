@@ -222,6 +222,8 @@ impl<'e, L: Layout> CycleSearch<'e, L> {
     /// stuck ones are left.
     fn stuck_waiters(&mut self) -> Stuck {
         let mut stuck = Stuck::default();
+        // `explore` appends to `visits`, and each visit adds one entry to `stuck`. So the length of
+        // `stuck` is the index of the next visit.
         while let Some(visit) = self.visits.get(stuck.len()) {
             let waiter = Arc::clone(&visit.waiter);
             let edges = self.explore(&waiter);

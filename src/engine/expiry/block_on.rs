@@ -70,7 +70,7 @@ pub(crate) fn block_on<F: Future>(
     let waker = Waker::from(Arc::clone(&parker));
     let mut context = Context::from_waker(&waker);
     let mut future = pin!(future);
-    // Taken only when the thread has to wait.
+    // The role is chosen only when the thread has to wait, since that may take a lock.
     let mut role = None;
     let mut has_timed_out = false;
     loop {

@@ -116,7 +116,7 @@ impl<L: Layout> Engine<L> {
     ) -> Option<Acquired> {
         let ask = plain.ask(self.table.hash(plain.key), thread.last.stamp.deadline, mode);
         let stamp = |local: &TableLocal| local.last.stamp.of_mode(mode);
-        // No refusal is wanted.
+        // The caller has no use for a refusal, so the last closure keeps the table from making one.
         let answer =
             (self.table).grant_fast(thread, &ask, GateChecks::Inlined, stamp, |_, _| false);
         let ChainGrant::Granted(granted, _) = answer else {
@@ -147,7 +147,7 @@ impl<L: Layout> Engine<L> {
     #[cold]
     fn take_first_for(&self, plain: &PlainRequest) -> Option<Box<ThreadState>> {
         thread_state::put(thread_state::take(self));
-        // The engine may have no fast paths.
+        // Returns early if the fast paths are off: the cells would be of no use then.
         thread_state::put_back(self.take_fast()?);
         self.with_cold(self.time.now(), |thread| self.table.restock(thread));
         self.take_for(plain, self.observers.id_for(FastPath::General))

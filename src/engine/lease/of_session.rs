@@ -43,7 +43,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
             match applied {
                 None => {
                     if let GuardOp::Renew(_) = op {
-                        // Its copy, for the case of a thaw.
+                        // The copy on this node is renewed too, since a thaw would make it the
+                        // lease again.
                         let _ = self.apply_here(core, &name, op, now);
                     }
                     away.push(lease);

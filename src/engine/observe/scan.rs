@@ -73,6 +73,8 @@ impl<'e, L: Layout> Scan<'e, L> {
             thread.refresh_now(&engine.time);
             let Collected { leases, marked } = &mut *collected;
             for lease in &*leases {
+                // A shared lease that is over by now has its key read again: see the head of this
+                // file.
                 if lease.deadline <= thread.tick && lease.mode != Mode::Exclusive.into() {
                     marked.push(lease.key);
                 }

@@ -161,6 +161,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let is_plain = request.fits_table() && self.queue.holders.set_limit.is_none();
         // Events say where a lease is.
         let is_like_table = is_plain && !self.thread.observed;
+        // The two exceptions in the head of this file.
         let prefers_queue = matches!(arrival, QueueArrival::Next(_)) || self.queue.is_crowded();
         let in_table =
             is_plain && arrival != QueueArrival::Anew && !(is_like_table && prefers_queue);
@@ -544,7 +545,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let held = self.queue.holders.permits() + in_table.len() as u64;
         let missing = (self.missing_permits((count, of), &mut contents).min(held)).max(1);
         let mut all = vec![];
-        // Each has one permit at least.
+        // Each lease has one permit at least, so that many leases are enough to free the missing
+        // ones.
         for holder in (self.queue.holders).first(missing.try_into().unwrap_or(usize::MAX)) {
             all.push(RivalLease::Queued(holder));
         }

@@ -56,6 +56,8 @@ impl<L: Layout> RequestHandler<'_, L> {
         let joining = JoinRequest::of(request);
         let is_valid = request.value.as_ref().is_none_or(Value::is_valid);
         let may_join = is_valid && request.is_new() && !self.asks_records(request);
+        // The glance takes no lock, so it may be stale. It only chooses which short paths are worth
+        // trying. If none succeeds, `enter_slow` decides.
         let glance = may_join.then(|| queues.glance(joining)).flatten();
         let mut waiter = None;
         let mut new = |hash, now| self.new_waiter(request, hash, now, &mut waiter);
@@ -195,6 +197,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         }
         request.check().map_err(Denied::Other)?;
         let hash = engine.table.hash(plain.key);
+        // The first attempt must not wait for a slot: the expiry below may free one.
         let (first, second) = match may_wait {
             false => (WaitsFor::Nothing, WaitsFor::Nothing),
             true if matches!(request.waits, WaitPolicy::ForKey | WaitPolicy::ForNoSlot) => {

@@ -178,7 +178,7 @@ impl<L: Layout> LockedKey<'_, L> {
         while let Ok(found) = table.live(self.thread, self.key, self.hash) {
             let lease = found.contents;
             let _intervention = self.base.interventions.begin(lease.owner, self.key);
-            // Its guard may release it first.
+            // This fails if its guard has released it first, which ends it too.
             let _ = table.revoke(self.thread, (self.key, self.hash), lease.token);
         }
     }

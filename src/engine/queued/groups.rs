@@ -75,6 +75,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             return false;
         }
         self.leave_automatic_part(token);
+        // The lease will end with the part. If it lasted longer by itself, entering would shorten
+        // it.
         let lasts = |holder: &QueuedLease| holder.until() <= part.until();
         if !self.queue.holders.get(token).is_some_and(lasts)
             || !part.add_lease(tick, self.key, token, self.hash, Tick::ZERO)

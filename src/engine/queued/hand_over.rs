@@ -336,7 +336,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline(never)]
     fn admit_reentrants_slow(&mut self, owner: OwnerId, now: Timestamp) {
         for waiter in self.queue.reentrants(owner) {
-            // The end of its session answers it.
+            // A waiter whose session is over must get no lease. The end of that session answers it.
             if (waiter.session()).is_some_and(|session| session.is_over(self.thread.tick)) {
                 continue;
             }

@@ -68,7 +68,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let time = &self.base.time;
         let key = self.key;
         let tick = self.thread.tick;
-        // Its successor waits until no lease is held.
+        // The successor of a manager that has resigned waits until no lease is held. Automatic
+        // renewals would keep it waiting for ever.
         let has_resigned = self.base.authority.has_resigned();
         let given_up = self.change_holder(token, false, |holder| {
             let was_renewed = holder.is_auto_renewed();

@@ -62,6 +62,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         let engine = self.engine;
         let held = queue.holders.exclusive().filter(|held| held.is_plain())?;
         let next = queue.head()?;
+        // If the queue has the only reference to the waiter, its caller is gone, and no one would
+        // release the new lease. `serve` handles that, and all the other cases.
         let is_simple = held.token == token
             && next.is_plain
             && matches!(next.request.mode, Mode::Exclusive)
@@ -77,7 +79,8 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         let plain = &next.request.plain;
-        // A timer that fires too early is set again then.
+        // This path does not move the queue's timer. One that fires before the new deadline is set
+        // again when it fires. A later one would end the lease late.
         let is_timed = |deadline: &Tick| queue.timer.is_some_and(|own| own.set_to <= *deadline);
         let Some(deadline) = self.deadline_fast(thread, plain, now).filter(is_timed) else {
             cold_path();

@@ -120,9 +120,11 @@ impl<L: Layout> QueueHandler<'_, L> {
             None => first_request(queue, joining)
                 .is_some_and(|(mode, permits)| !holders.admit(mode, permits)),
         };
+        // A lease that is due has to be ended first, and that may free the key. This path does not
+        // serve the queue, so it declines then.
         let is_in_force = engine.time.is_before(now, holders.due())
             && !(holders.has_sessions() && holders.may_be_due(engine.time.tick_of(now)));
-        // No limit is below one permit.
+        // No limit is below one permit, so the usual request need not read it.
         let is_refused =
             joining.permits > 1 && (holders.set_limit).is_some_and(|limit| joining.permits > limit);
         if !is_blocked || !is_in_force || is_refused || !self.is_open(key) {

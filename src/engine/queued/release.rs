@@ -160,6 +160,8 @@ impl<L: Layout> LockedKey<'_, L> {
         queued.end_present(token, Loss::Released);
         let queue = &*queued.queue;
         let has_others = queue.lanes.is_some() || !queue.holders.is_empty();
+        // The end of a plain lease needs no serving if other leases remain and no caller waits, or
+        // if the first waiter is a writer that the remaining ones still block.
         if queue.is_empty() {
             queued.drop_timer();
             self.drop_queue();

@@ -80,7 +80,8 @@ impl LiveSessions {
     }
 
     pub(super) fn remove(&self, id: u64) {
-        // Dropped when the lock is free again.
+        // The binding keeps the session until the lock is free again, so it is not dropped under
+        // it.
         let removed = self.shard(id).lock().remove(&id);
         if let Some(core) = &removed
             && self.has_exported.load(Ordering::Relaxed)

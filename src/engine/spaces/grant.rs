@@ -146,6 +146,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let table = &self.state.table;
         let mut ask = ask.clone();
         ask.passes = ask.order == RangeOrder::Passing || table.has_to_pass(&ask, own.clone());
+        // A request without a position comes after all waiters.
         let position = request.work.as_ref().and_then(|work| work.position);
         if !ask.order.is_placeholder() && table.admits(&ask, position.unwrap_or(u64::MAX)) {
             match self.grant(request, &ask) {
@@ -266,7 +267,7 @@ impl<L: Layout> LockedSpace<'_, L> {
                     self.stall();
                 }
                 Err(AcquireError::TokensNotReserved { .. }) => self.stall(),
-                // A thaw serves it again.
+                // The waiter stays, since a thaw serves the space again.
                 Err(AcquireError::NotServed {
                     state: ShardState::Frozen,
                     ..

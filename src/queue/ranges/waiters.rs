@@ -84,6 +84,8 @@ impl RangeWaiterGroup {
         while self.numbers.len() > self.len && has_left(self.last()) {
             self.numbers.pop_back();
         }
+        // Those in the middle go only when they are the majority, so that a departure takes
+        // constant time on average.
         if self.numbers.len() > 2 * self.len {
             self.numbers.retain(|&number| !has_left(number));
         }

@@ -58,7 +58,7 @@ fn store(words: &[AtomicU64], bytes: &[u8]) {
         && !rest.is_empty()
     {
         let last = match bytes.last_chunk() {
-            // One load that overlaps the word before.
+            // Loads the last eight bytes at once, and shifts out those that are stored already.
             Some(&last) => u64::from_le_bytes(last) >> (8 * (WORD - rest.len())),
             None => rest
                 .iter()

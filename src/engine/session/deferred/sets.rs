@@ -358,6 +358,7 @@ impl LiveSessions {
             book.seal(record.leases.len());
         }
         let core = Arc::new(core);
+        // The engine has been closed, and its close may have passed this session's stripe already.
         if !self.insert(&core, || base.is_closed()) {
             core.close();
             core.book.lock().close();
