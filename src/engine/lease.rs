@@ -2,7 +2,7 @@
 //! key's queue.
 //!
 //! The fast paths (`fast.rs`) come first. Each operation here asks the table. If the table answers
-//! that the key has a queue ([`Ended::Queued`], or `marked`), `queued/leases.rs` does the same
+//! that the key has a queue ([`LeaseMiss::Queued`], or `marked`), `queued/leases.rs` does the same
 //! there.
 
 mod change;

@@ -108,7 +108,7 @@ struct RecordedLease {
     key: Key,
     /// 0 if a panic has interrupted the grant.
     token: Token,
-    /// [`Place::NONE`] if the key's queue holds the lease.
+    /// [`GrantLocation::NONE`] if the key's queue holds the lease.
     place: GrantLocation,
 }
 

@@ -1,4 +1,5 @@
-/* A takeover before the end of a term (src/node/cluster/member/journaled.rs, rules 8 and 9): two members, and one key.
+/* A takeover before the end of a term: two members, and one key. The rules are "Acknowledged deadlines" and
+ * "Proof of lead" in src/node/cluster/member/journaled.rs.
  *
  * What is checked:
  *  - No caller is told that it has the key while another one counts on it, and tokens rise.
