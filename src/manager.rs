@@ -5,7 +5,7 @@
 //! - this file: [`LockManager`], with `try_acquire`, the calls by token, `revoke` and `advance`
 //! - `acquire.rs`, `upgrade.rs`: `acquire`; [`Acquire`], [`Upgrade`]
 //! - `acquire_all.rs`, `multi_lease.rs`: `acquire_all`; [`AcquireAll`], [`MultiLease`]
-//! - `batch.rs`: `try_acquire_many`, `try_acquire_all`
+//! - `batch.rs`: `try_acquire_many`
 //! - `builder.rs`: [`Builder`]
 //! - `by_key.rs`: the calls by key and token on a coordinating node, and for tasks
 //! - `checkpoint.rs`: `checkpoint`, `Builder::restore`
@@ -325,50 +325,7 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(
-            self.key(&key),
-            key,
-            owner.into(),
-            ttl,
-            Token::NONE,
-            GateChecks::Ungated,
-        )
-    }
-
-    /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
-    /// `at_least`.
-    ///
-    /// The option [`Acquire::at_least`](crate::Acquire::at_least) does the same, and also works
-    /// with waiting and the other options.
-    ///
-    /// Use it where fencing reaches beyond this process. A quorum of managers passes the highest
-    /// token that any of them has seen. A replicated state machine passes its log index, and sets
-    /// the [`first_token`](Builder::first_token) to 1, so that the index decides and not the date.
-    ///
-    /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
-    /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.
-    ///
-    /// # Errors
-    ///
-    /// As [`try_acquire`](Self::try_acquire), and [`AcquireError::TokensExhausted`] if `at_least`
-    /// is above 2^63 - 2^56. A jump raises the tokens of all keys, so the last tokens are kept for
-    /// later grants.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn try_acquire_at_least(
-        &self,
-        key: impl ToKey,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-        at_least: FencingToken,
-    ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(
-            self.key(&key),
-            key,
-            owner.into(),
-            ttl,
-            at_least.to_token(),
-            GateChecks::Ungated,
-        )
+        self.acquire_now(self.key(&key), key, owner.into(), ttl, GateChecks::Ungated)
     }
 
     /// A caller that knows the manager to be a node's passes other `checks` than `Ungated`, for a
@@ -380,14 +337,13 @@ impl LockManager {
         named: impl ToKey,
         owner: OwnerId,
         ttl: Duration,
-        at_least: Token,
         checks: GateChecks<'_>,
     ) -> Result<Lease<'_>, AcquireError> {
         let plain = PlainRequest {
             key,
             owner,
             ttl,
-            at_least,
+            at_least: Token::NONE,
         };
         let acquired =
             match self.engine.grant_fast(plain, Mode::Exclusive, checks) {

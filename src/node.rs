@@ -433,8 +433,7 @@ impl Node {
             Some(gate) => GateChecks::Gate(gate),
             None => GateChecks::Routed(self.handler().routes.routes),
         };
-        self.locks
-            .acquire_now(key, named, owner, ttl, Token::NONE, checks)
+        self.locks.acquire_now(key, named, owner, ttl, checks)
     }
 
     /// Renews a lease by its token, like [`LockManager::renew`], in the shard of `key`.

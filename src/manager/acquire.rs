@@ -732,8 +732,18 @@ impl<'m> Acquire<'m> {
         self
     }
 
-    /// Requires a fencing token of at least `token`; see
-    /// [`try_acquire_at_least`](crate::LockManager::try_acquire_at_least).
+    /// Requires a fencing token of at least `token`.
+    ///
+    /// Use it where fencing reaches beyond this process. A quorum of managers passes the highest
+    /// token that any of them has seen. A replicated state machine passes its log index, and sets
+    /// the [`first_token`](crate::Builder::first_token) to 1, so that the index decides and not the
+    /// date.
+    ///
+    /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
+    /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.
+    ///
+    /// The acquisition fails with [`AcquireError::TokensExhausted`] if `token` is above
+    /// 2^63 - 2^56. The last tokens are kept for later grants.
     #[inline]
     pub fn at_least(mut self, token: FencingToken) -> Self {
         self.plain.at_least = token.to_token();

@@ -71,50 +71,6 @@ impl LockManager {
         answers
     }
 
-    /// Acquires a lease on each of several keys, or on none of them. Never waits.
-    ///
-    /// The leases have no options. Each has a guard of its own, and they are in the order of the
-    /// keys. The keys are tried one after the other, and given back if one is refused. So another
-    /// caller may meet a key that is given back a moment later. Of several callers that want some
-    /// of the same keys at the same time, one succeeds, since all try them in the same order. To
-    /// wait for the keys, use [`acquire_all`](Self::acquire_all).
-    ///
-    /// # Errors
-    ///
-    /// Those of [`try_acquire`](Self::try_acquire), of the first key that is refused. A key that
-    /// occurs twice is [`Held`](AcquireError::Held) by `owner`.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::LockManager;
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let _taken = locks.try_acquire("b", 1, ttl)?;
-    /// assert!(locks.try_acquire_all(["a", "b"], 2, ttl).is_err());
-    /// assert_eq!(locks.try_acquire_all(["a", "c"], 2, ttl)?.len(), 2);
-    /// # Ok::<(), tenure::AcquireError>(())
-    /// ```
-    pub fn try_acquire_all<K: ToKey>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> Result<Vec<Lease<'_>>, AcquireError> {
-        let owner = owner.into();
-        let keys: Vec<K> = keys.into_iter().collect();
-        let mut order: Vec<usize> = (0..keys.len()).collect();
-        order.sort_by_key(|&at| self.key(&keys[at]));
-        let mut leases = Vec::with_capacity(keys.len());
-        for at in order {
-            leases.push((at, self.try_acquire(&keys[at], owner, ttl)?));
-        }
-        leases.sort_by_key(|lease| lease.0);
-        Ok(leases.into_iter().map(|lease| lease.1).collect())
-    }
-
     /// Tries to acquire many leases like [`try_acquire_many`](Self::try_acquire_many), and appends
     /// the answers to `answers`.
     ///

@@ -135,17 +135,4 @@ impl Transaction<'_> {
     pub fn detach(mut self) -> HolderId {
         self.state.detach(self.engine.get())
     }
-
-    /// Like [`detach`](Self::detach), which never waits.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping it before its first poll releases the locks.
-    #[expect(
-        clippy::unused_async,
-        reason = "each call of a guard has a form for tasks"
-    )]
-    pub async fn detach_async(self) -> HolderId {
-        self.detach()
-    }
 }

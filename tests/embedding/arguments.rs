@@ -93,7 +93,12 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
             Err(error) => assert!(!is_good(ttl) && names(&error, ttl), "{ttl:?}: {error}"),
         };
         check(locks.try_acquire("a", 1, ttl));
-        check(locks.try_acquire_at_least("a", 1, ttl, FencingToken::MIN));
+        check(
+            locks
+                .acquire("a", 1, ttl)
+                .at_least(FencingToken::MIN)
+                .try_now(),
+        );
         check(locks.acquire("a", 1, ttl).try_now());
         check(locks.acquire("a", 1, ttl).wait());
         check(locks.acquire("a", 1, ttl).shared().into_owned().wait());
@@ -223,9 +228,11 @@ fn every_token_is_known_or_told_from_one_that_was_never_granted() {
         let fresh = LockManager::builder().clock(ManualClock::new()).build();
         let fresh = fresh.expect("in order");
         let now = fresh
-            .try_acquire_at_least("b", 1, HOUR, token)
+            .acquire("b", 1, HOUR)
+            .at_least(token)
+            .try_now()
             .map(Lease::detach);
-        let later = fresh.acquire("c", 1, HOUR).at_least(token).try_now();
+        let later = fresh.acquire("c", 1, HOUR).at_least(token).wait();
         match now {
             Ok(granted) => {
                 assert!(granted >= token && token.get() <= least);

@@ -18,7 +18,9 @@ fn every_call(manager: &LockManager, key: u64) {
     };
     assert!(
         manager
-            .try_acquire_at_least(key, 9, ms(50), FencingToken::MIN)
+            .acquire(key, 9, ms(50))
+            .at_least(FencingToken::MIN)
+            .try_now()
             .is_err()
     );
     assert!(manager.renew(key, token, ms(50)).is_ok());

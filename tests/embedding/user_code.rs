@@ -57,7 +57,9 @@ fn ask_everything(locks: &LockManager, key: &impl ToKey) {
     drop(lease);
     drop(
         locks
-            .try_acquire_at_least(key, 1, HOUR, token)
+            .acquire(key, 1, HOUR)
+            .at_least(token)
+            .try_now()
             .expect("free"),
     );
     drop(locks.acquire_all([key], 1, HOUR).wait().expect("free"));

@@ -477,7 +477,11 @@ fn a_raised_floor_is_below_all_tokens_to_come() {
 fn tokens_at_the_end_of_their_range_are_restored_and_go_on() {
     let (locks, _) = manual();
     let most = FencingToken::new((1 << 63) - 1 - (1 << 56)).unwrap();
-    let lease = locks.try_acquire_at_least("a", 1, ms(50), most).unwrap();
+    let lease = locks
+        .acquire("a", 1, ms(50))
+        .at_least(most)
+        .try_now()
+        .unwrap();
     let token = lease.detach();
     let (after, _) = restored(&locks.checkpoint());
     assert!(after.validate("a", token).is_ok());

@@ -136,7 +136,7 @@ fn a_token_that_is_asked_for_beyond_the_block_burns_no_blocks() {
     let locks = ledger.manager(None, 100);
     let at_least = |token| {
         let token = FencingToken::new(token).unwrap();
-        let granted = locks.try_acquire_at_least("a", 1, TTL, token);
+        let granted = locks.acquire("a", 1, TTL).at_least(token).try_now();
         let granted = granted.map(|lease| lease.token().get());
         locks.tend_reservation(Duration::ZERO);
         granted

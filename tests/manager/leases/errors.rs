@@ -188,7 +188,9 @@ fn a_token_of_another_key_is_refused_and_both_leases_stay() {
     let at_least = token(b.token().get() + 10);
     drop(a);
     let a = manager
-        .try_acquire_at_least("a", 1, SECOND, at_least)
+        .acquire("a", 1, SECOND)
+        .at_least(at_least)
+        .try_now()
         .expect("the key is free");
     for (key, other) in [("a", b.token()), ("b", a.token()), ("free", a.token())] {
         assert!(matches!(
@@ -325,7 +327,7 @@ fn no_jump_uses_the_tokens_up() {
     let (manager, _clock) = manual();
     let greatest = token(FencingToken::MAX.get() - (1 << 56));
     for beyond in [token(greatest.get() + 1), FencingToken::MAX] {
-        let answer = manager.try_acquire_at_least("a", 1, SECOND, beyond);
+        let answer = manager.acquire("a", 1, SECOND).at_least(beyond).try_now();
         let error = answer.expect_err("too few are left above it");
         let wanted = beyond.get();
         assert_eq!(error, AcquireError::TokensExhausted { wanted });
@@ -333,18 +335,22 @@ fn no_jump_uses_the_tokens_up() {
     }
     assert_eq!((manager.holder("a").unwrap(), manager.len()), (None, 0));
     let lease = manager
-        .try_acquire_at_least("a", 1, SECOND, greatest)
+        .acquire("a", 1, SECOND)
+        .at_least(greatest)
+        .try_now()
         .expect("it is allowed");
     assert!(lease.token() >= greatest);
     assert!(matches!(
-        manager.try_acquire_at_least("a", 2, SECOND, greatest),
+        manager.acquire("a", 2, SECOND).at_least(greatest).try_now(),
         Err(AcquireError::Held { .. })
     ));
     let mut last = lease.token();
     assert_eq!(lease.release(), Ok(()));
     for _ in 0..1_000 {
         let next = manager
-            .try_acquire_at_least("a", 1, SECOND, greatest)
+            .acquire("a", 1, SECOND)
+            .at_least(greatest)
+            .try_now()
             .expect("some are left");
         assert!(next.token() > last, "I2: {} after {last}", next.token());
         last = next.token();
@@ -368,11 +374,16 @@ fn at_least_above_the_limit_is_refused_with_and_without_a_limit_on_leases() {
     for manager in [on(&clock).build(), on(&clock).max_keys(100).build()] {
         let manager = manager.expect("these options are in order");
         for round in 0..3 {
-            let lease = manager.try_acquire_at_least("a", 1, SECOND, token(limit));
+            let lease = manager
+                .acquire("a", 1, SECOND)
+                .at_least(token(limit))
+                .try_now();
             let next = lease.expect("it is the last").token().get() + 1;
             assert!(next > limit);
             let refused = manager
-                .try_acquire_at_least("a", 1, SECOND, token(next))
+                .acquire("a", 1, SECOND)
+                .at_least(token(next))
+                .try_now()
                 .err();
             assert_eq!(
                 refused,
@@ -399,7 +410,10 @@ fn at_least_raises_and_never_lowers() {
         1 << 62,
         7,
     ] {
-        let lease = manager.try_acquire_at_least("a", 1, SECOND, token(least));
+        let lease = manager
+            .acquire("a", 1, SECOND)
+            .at_least(token(least))
+            .try_now();
         let granted = lease.expect("the key is free").token().get();
         assert!(granted >= least, "{granted} is below {least}");
         assert!(granted > last, "I2: {granted} after {last}");

@@ -205,24 +205,19 @@ fn of_threads_that_replace_each_other_the_last_one_holds_the_key() {
 fn several_keys_are_granted_or_none() {
     let (manager, _) = manual();
     let held = manager.try_acquire(7, 1, HOUR).expect("free");
-    let refused = manager.try_acquire_all(0..10, 2, HOUR).map(drop);
+    let try_all = |keys: &[i32]| manager.acquire_all(keys.iter().copied(), 2, HOUR).try_now();
+    let refused = try_all(&[0, 3, 7, 8, 9]).map(drop);
     assert!(matches!(refused, Err(AcquireError::Held { token, .. }) if token == held.token()));
     assert_eq!(manager.len(), 1);
-    let all = manager
-        .try_acquire_all([9, 8, 0, 3], 2, HOUR)
-        .expect("free");
-    let keys: Vec<_> = all.iter().map(tenure::Lease::key).collect();
-    assert_eq!(keys, [9, 8, 0, 3].map(|key| manager.key(key)));
+    let all = try_all(&[9, 8, 0, 3]).expect("free");
     assert!(
-        manager.try_acquire_all([1, 1], 2, HOUR).is_err(),
-        "twice the same"
+        [9, 8, 0, 3]
+            .into_iter()
+            .all(|key| all.token(manager.key(key)).is_some())
     );
-    assert!(
-        manager
-            .try_acquire_all([0; 0], 2, HOUR)
-            .expect("none")
-            .is_empty()
-    );
+    let _twice = try_all(&[1, 1]).expect("a key counts once");
+    let _none = try_all(&[]).expect("nothing is in the way");
+    assert_eq!(manager.len(), 6);
 }
 
 /// By whom the end is noticed makes no difference.

@@ -238,7 +238,7 @@ fn each_way_to_lock_lists_a_tuple_by_name() {
     let _held = (
         manager.acquire(("k", 0), 1, ttl).shared().wait(),
         manager.acquire_all([("k", 1)], 1, ttl).wait(),
-        manager.try_acquire_all([("k", 2)], 1, ttl),
+        manager.acquire_all([("k", 2)], 1, ttl).try_now(),
         manager.try_acquire_many([("k", 3)], 1, ttl),
         manager.replace(("k", 4), 1, ttl),
         session.try_acquire(("k", 5)),

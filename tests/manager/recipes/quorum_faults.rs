@@ -296,7 +296,9 @@ fn a_node_whose_tokens_are_out_of_reach_is_outvoted() {
     drop(
         nodes[0]
             .locks
-            .try_acquire_at_least(NAME, 1, TTL, far)
+            .acquire(NAME, 1, TTL)
+            .at_least(far)
+            .try_now()
             .unwrap(),
     );
     nodes[1].skip_tokens(5);
@@ -317,7 +319,13 @@ fn nodes_that_can_agree_on_no_token_are_unavailable_and_say_why() {
     let (quorum, nodes) = quorum_of(managers(3));
     for (node, bits) in nodes.iter().zip([50, 51]) {
         let far = FencingToken::new(1 << bits).unwrap();
-        drop(node.locks.try_acquire_at_least(NAME, 1, TTL, far).unwrap());
+        drop(
+            node.locks
+                .acquire(NAME, 1, TTL)
+                .at_least(far)
+                .try_now()
+                .unwrap(),
+        );
     }
     let refused = quorum.try_acquire(NAME, TTL).wait().map(drop).unwrap_err();
     assert!(refused.to_string().contains("max_raise"), "{refused}");

@@ -105,7 +105,7 @@ fn tokens_rise_with_the_epoch_whatever_the_epochs_of_other_shards() {
 fn tokens_are_not_raised_on_request() {
     let (node, _) = two_shards();
     let (key, high) = (node.shard(0).key("a"), FencingToken::new(5 << 43).unwrap());
-    let refused = node.try_acquire_at_least(key, 1, TTL, high).map(drop);
+    let refused = node.acquire(key, 1, TTL).at_least(high).try_now().map(drop);
     assert_eq!(refused, Err(AcquireError::EpochExhausted { epoch: 1 }));
     let lease = node.try_acquire(key, 1, TTL).unwrap();
     let raised = node.renew_at_least(key, lease.token(), TTL, high);
