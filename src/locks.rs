@@ -90,6 +90,7 @@ pub struct Locks<K: ?Sized> {
     keys: PhantomData<fn(&K)>,
 }
 
+/// # Creating a table
 impl<K: ?Sized> Locks<K> {
     /// Creates a table in which no key is locked.
     #[must_use]
@@ -110,37 +111,10 @@ impl<K: ?Sized> Locks<K> {
             keys: PhantomData,
         }
     }
+}
 
-    /// Returns the number of locks that are held; each reader counts. It is exact if no other
-    /// thread uses the table meanwhile.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.shared.stripes.len()
-    }
-
-    /// Returns `true` if no key is locked; see [`len`](Self::len).
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
-    /// changed that by the time it returns.
-    #[must_use]
-    pub fn usage<Q: Hash + ?Sized>(&self, key: &Q) -> Usage
-    where
-        K: Borrow<Q>,
-    {
-        let table = &self.shared.stripes;
-        table.usage(&table.name::<K>(key))
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn lock<Q: Hash + ?Sized>(&self, key: &Q, access: Access) -> Lock<'_> {
-        let name = self.shared.stripes.name::<K>(key);
-        Lock::new(TableRef::Borrowed(&self.shared), name, access)
-    }
-
+/// # Locking a key
+impl<K: ?Sized> Locks<K> {
     /// Waits until `key` has no other holder, and locks it for writing.
     ///
     /// A task that holds the key already waits for ever, as with any `RwLock`.
@@ -171,32 +145,22 @@ impl<K: ?Sized> Locks<K> {
         self.lock(key, Access::Read)
     }
 
-    /// Like [`write`](Self::write), but future and guard borrow nothing, and so can move into
-    /// another task. They keep the table alive.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
-    /// let locks = tenure::Locks::<u64>::new();
-    /// let guard = locks.write_owned(&7).await;
-    /// tokio::spawn(async move { drop(guard) });
-    /// let _next = locks.write(&7).await;
-    /// # }
-    /// ```
+    /// Like [`write`](Self::write), but blocks the thread; see [`Lock::wait`].
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn write_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
+    pub fn blocking_write<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
     where
         K: Borrow<Q>,
     {
-        self.write(key).into_owned()
+        self.write(key).wait()
     }
 
-    /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
+    /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn read_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
+    pub fn blocking_read<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
     where
         K: Borrow<Q>,
     {
-        self.read(key).into_owned()
+        self.read(key).wait()
     }
 
     /// Locks `key` for writing, unless that would have to wait.
@@ -218,45 +182,10 @@ impl<K: ?Sized> Locks<K> {
     {
         self.read(key).try_now()
     }
+}
 
-    /// Like [`try_write`](Self::try_write), with an [owned](Self::write_owned) guard.
-    #[inline]
-    #[must_use = "dropping the guard releases the lock"]
-    pub fn try_write_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'static>>
-    where
-        K: Borrow<Q>,
-    {
-        self.write_owned(key).try_now()
-    }
-
-    /// Like [`try_read`](Self::try_read), with an [owned](Self::write_owned) guard.
-    #[inline]
-    #[must_use = "dropping the guard releases the lock"]
-    pub fn try_read_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'static>>
-    where
-        K: Borrow<Q>,
-    {
-        self.read_owned(key).try_now()
-    }
-
-    /// Like [`write`](Self::write), but blocks the thread; see [`Lock::wait`].
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn blocking_write<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
-    where
-        K: Borrow<Q>,
-    {
-        self.write(key).wait()
-    }
-
-    /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn blocking_read<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
-    where
-        K: Borrow<Q>,
-    {
-        self.read(key).wait()
-    }
-
+/// # Locking several keys
+impl<K: ?Sized> Locks<K> {
     /// Locks all `keys` for writing. A key may occur more than once.
     ///
     /// Every call takes its keys in the same internal order, and holds the earlier ones while it
@@ -320,6 +249,90 @@ impl<K: ?Sized> Locks<K> {
             .into_iter()
             .map(|(key, access)| (table.name::<K>(key), access));
         LockAll::new(TableRef::Borrowed(&self.shared), keys)
+    }
+}
+
+/// # Owned guards
+impl<K: ?Sized> Locks<K> {
+    /// Like [`write`](Self::write), but future and guard borrow nothing, and so can move into
+    /// another task. They keep the table alive.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
+    /// let locks = tenure::Locks::<u64>::new();
+    /// let guard = locks.write_owned(&7).await;
+    /// tokio::spawn(async move { drop(guard) });
+    /// let _next = locks.write(&7).await;
+    /// # }
+    /// ```
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn write_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
+    where
+        K: Borrow<Q>,
+    {
+        self.write(key).into_owned()
+    }
+
+    /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn read_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
+    where
+        K: Borrow<Q>,
+    {
+        self.read(key).into_owned()
+    }
+
+    /// Like [`try_write`](Self::try_write), with an [owned](Self::write_owned) guard.
+    #[inline]
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_write_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'static>>
+    where
+        K: Borrow<Q>,
+    {
+        self.write_owned(key).try_now()
+    }
+
+    /// Like [`try_read`](Self::try_read), with an [owned](Self::write_owned) guard.
+    #[inline]
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_read_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'static>>
+    where
+        K: Borrow<Q>,
+    {
+        self.read_owned(key).try_now()
+    }
+}
+
+/// # Counting locks
+impl<K: ?Sized> Locks<K> {
+    /// Returns the number of locks that are held; each reader counts. It is exact if no other
+    /// thread uses the table meanwhile.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.shared.stripes.len()
+    }
+
+    /// Returns `true` if no key is locked; see [`len`](Self::len).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
+    /// changed that by the time it returns.
+    #[must_use]
+    pub fn usage<Q: Hash + ?Sized>(&self, key: &Q) -> Usage
+    where
+        K: Borrow<Q>,
+    {
+        let table = &self.shared.stripes;
+        table.usage(&table.name::<K>(key))
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn lock<Q: Hash + ?Sized>(&self, key: &Q, access: Access) -> Lock<'_> {
+        let name = self.shared.stripes.name::<K>(key);
+        Lock::new(TableRef::Borrowed(&self.shared), name, access)
     }
 }
 

@@ -15,6 +15,7 @@
 // The node
 //   builder             its options
 //   label               its name for operators
+//   leases              its own calls for leases
 //   shard               the handle for the keys of one span
 //   terms               its authority lease, and those of its shards
 //   readiness           the wait until a key is served
@@ -49,7 +50,20 @@
 //   bytes               the frames, numbers and strings of exports, messages, deltas and entries
 //   migrate             reads what earlier releases have stored
 
+// The reference shows the methods of a type in the order of these modules, and then those of this
+// file. The blank lines keep rustfmt from sorting them.
 mod builder;
+mod leases;
+mod readiness;
+
+pub mod inspect;
+mod journal_handle;
+mod log;
+mod moves;
+mod terms;
+mod transport;
+
+// The order of these does not matter.
 mod bytes;
 mod client;
 pub mod cluster;
@@ -61,32 +75,24 @@ mod export_content;
 pub mod group;
 pub(crate) mod handler;
 pub(crate) mod holder_records;
-pub mod inspect;
 pub(crate) mod journal;
-mod journal_handle;
 mod label;
-mod log;
 mod migrate;
-mod moves;
 mod names;
 #[cfg(feature = "network")]
 pub mod network;
 mod pacing;
-mod readiness;
 mod released_locks;
 pub(crate) mod seam;
 mod server;
 mod shard;
 mod stored_record;
 mod telemetry;
-mod terms;
-mod transport;
 mod wire;
 
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use self::builder::NodeBuilder;
 pub use self::export::Export;
@@ -99,15 +105,11 @@ use self::moves::ShardCounts;
 pub use self::readiness::Served;
 pub use self::shard::Shard;
 pub use self::transport::Forwarded;
-use crate::error::{AcquireError, BuildError, RenewError};
+use crate::manager::LockManager;
 pub use crate::manager::{Durable, Flush};
-use crate::manager::{Lease, LockManager};
-use crate::queue::PlainRequest;
+use crate::routing::RoutedShard;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
-use crate::routing::{RoutedShard, SlotGate};
-use crate::snapshot::Holder;
-use crate::table::GateChecks;
-use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
+use crate::types::{Epoch, ToKey};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
 /// on it. With [one option](NodeBuilder::coordinating), its guards lock the keys of all nodes.
@@ -203,21 +205,6 @@ impl From<ShardCounts> for ShardStats {
 }
 
 impl Node {
-    /// Creates a node of the cluster with that name, with the default options. No shard is open
-    /// yet.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`NodeBuilder::build`].
-    pub fn new(cluster: &str, routing: Routing) -> Result<Self, BuildError> {
-        Self::builder(cluster, routing).build()
-    }
-
-    /// Returns a builder for a node with other options.
-    pub fn builder(cluster: &str, routing: Routing) -> NodeBuilder {
-        NodeBuilder::new(cluster, routing)
-    }
-
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn handler(&self) -> NodeHandler<'_> {
         self.locks.engine().node()
@@ -268,36 +255,28 @@ impl Node {
             ..self.clone()
         }
     }
+}
 
-    /// Returns the name of the cluster.
+/// # Its shards
+impl Node {
+    /// Returns the shards that are open or frozen, in the order of their spans.
     #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
+    pub fn shards(&self) -> Vec<ShardInfo> {
+        let map = self.handler().routes.map();
+        let here = map
+            .iter()
+            .filter(|record| record.gate.state() != ShardState::Closed);
+        here.map(|record| self.info(record)).collect()
     }
 
-    /// Returns this node's [name for operators](NodeBuilder::label).
+    /// Returns the shards that are open or frozen, each with its statistics. Reads the table once,
+    /// and takes a lock for each key in it.
     #[must_use]
-    pub fn label(&self) -> &str {
-        &self.label
-    }
-
-    /// Returns how keys are routed.
-    #[must_use]
-    pub fn routing(&self) -> Routing {
-        self.routing
-    }
-
-    /// Returns a hash of the cluster's name, the routing, the epoch bits, the key hash and its
-    /// seed. Nodes can share shards only if it is equal.
-    #[must_use]
-    pub fn fingerprint(&self) -> u128 {
-        self.fingerprint
-    }
-
-    /// Returns the highest epoch that a shard can have: 1,040,383 by default.
-    #[must_use]
-    pub fn max_epoch(&self) -> u64 {
-        self.last_epoch().0
+    pub fn shard_stats(&self) -> Vec<(ShardInfo, ShardStats)> {
+        let shards = self.shards();
+        let spans: Vec<Span> = shards.iter().map(|shard| shard.span.clone()).collect();
+        let counts = self.handler().counts(&spans).into_iter();
+        shards.into_iter().zip(counts.map(Into::into)).collect()
     }
 
     /// Warns if a shard that is open or frozen here is running out of epochs. Call it from your
@@ -320,22 +299,15 @@ impl Node {
         self.handler().routes.max_epoch()
     }
 
-    /// Returns a handle for the keys of that span. Under [`Routing::Caller`], pass the slot.
-    ///
-    /// Costs nothing, and looks nothing up: each call on the handle finds out whether its key is
-    /// served. So a handle stays good while shards open, split and merge.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn shard(&self, span: impl Into<Span>) -> Shard<'_> {
-        Shard::new(self, span.into())
-    }
-
-    /// Returns the slot of `key`, or `None` if it has none.
+    /// Returns the highest epoch that a shard can have: 1,040,383 by default.
     #[must_use]
-    pub fn slot_of(&self, key: impl ToKey) -> Option<u32> {
-        let slot = self.routing.slot(self.key(key));
-        (slot < self.routing.slots()).then_some(slot)
+    pub fn max_epoch(&self) -> u64 {
+        self.last_epoch().0
     }
+}
 
+/// # Where a key belongs
+impl Node {
     /// Returns the shard of `key`, if it is or was on this node.
     #[must_use]
     pub fn route(&self, key: impl ToKey) -> Option<ShardInfo> {
@@ -343,6 +315,13 @@ impl Node {
         routes.at(self.key(&key), key.key_bytes(), |position| {
             self.info_at(position)
         })?
+    }
+
+    /// Returns the slot of `key`, or `None` if it has none.
+    #[must_use]
+    pub fn slot_of(&self, key: impl ToKey) -> Option<u32> {
+        let slot = self.routing.slot(self.key(key));
+        (slot < self.routing.slots()).then_some(slot)
     }
 
     /// Returns the smallest span that has `key`: its slot, or its bytes alone. `None` if the key
@@ -371,113 +350,33 @@ impl Node {
             tokens_left: self.handler().tokens_left(record.gate),
         }
     }
+}
 
-    /// Returns the shards that are open or frozen, in the order of their spans.
+/// # Its settings
+impl Node {
+    /// Returns the name of the cluster.
     #[must_use]
-    pub fn shards(&self) -> Vec<ShardInfo> {
-        let map = self.handler().routes.map();
-        let here = map
-            .iter()
-            .filter(|record| record.gate.state() != ShardState::Closed);
-        here.map(|record| self.info(record)).collect()
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
-    /// Returns the shards that are open or frozen, each with its statistics. Reads the table once,
-    /// and takes a lock for each key in it.
+    /// Returns this node's [name for operators](NodeBuilder::label).
     #[must_use]
-    pub fn shard_stats(&self) -> Vec<(ShardInfo, ShardStats)> {
-        let shards = self.shards();
-        let spans: Vec<Span> = shards.iter().map(|shard| shard.span.clone()).collect();
-        let counts = self.handler().counts(&spans).into_iter();
-        shards.into_iter().zip(counts.map(Into::into)).collect()
+    pub fn label(&self) -> &str {
+        &self.label
     }
 
-    /// Acquires a lease like [`LockManager::try_acquire`], in the shard of `key`.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method, [`NotServed`](AcquireError::NotServed),
-    /// [`ShardFull`](AcquireError::ShardFull) and [`EpochExhausted`](AcquireError::EpochExhausted).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn try_acquire(
-        &self,
-        key: impl ToKey,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> Result<Lease<'_>, AcquireError> {
-        let raw = self.key(&key);
-        self.acquire_through(None, raw, key, owner.into(), ttl)
+    /// Returns how keys are routed.
+    #[must_use]
+    pub fn routing(&self) -> Routing {
+        self.routing
     }
 
-    /// The caller may know the key's gate.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn acquire_through(
-        &self,
-        gate: Option<SlotGate<'_>>,
-        key: Key,
-        named: impl ToKey,
-        owner: OwnerId,
-        ttl: Duration,
-    ) -> Result<Lease<'_>, AcquireError> {
-        if self.locks.engine().shards().may_pin(&named) {
-            let plain = PlainRequest {
-                key,
-                owner,
-                ttl,
-                at_least: Token::NONE,
-            };
-            let located = self.locks.acquire_named(&plain, &{ named })?;
-            return Ok(Lease::new(self.locks.engine(), key, owner, &located));
-        }
-        let checks = match gate {
-            Some(gate) => GateChecks::Gate(gate),
-            None => GateChecks::Routed(self.handler().routes.routes),
-        };
-        self.locks.acquire_now(key, named, owner, ttl, checks)
-    }
-
-    /// Renews a lease by its token, like [`LockManager::renew`], in the shard of `key`.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method, and [`NotServed`](RenewError::NotServed).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn renew(
-        &self,
-        key: impl ToKey,
-        token: FencingToken,
-        ttl: Duration,
-    ) -> Result<Timestamp, RenewError> {
-        self.renew_through(None, self.key(&key), key, token, ttl)
-    }
-
-    /// Returns the live lease of `key`, like [`LockManager::holder`].
-    ///
-    /// # Errors
-    ///
-    /// [`NotServed`] if this node can't know the answer:
-    ///
-    /// - The key's shard is not open. This method asks no other node. On a
-    ///   [coordinating](NodeBuilder::coordinating) one, [`LockManager::holder`] and
-    ///   [`holder_async`](LockManager::holder_async) do.
-    /// - It is [`Open`](ShardState::Open), but its term has lapsed. Another node may have granted
-    ///   the key.
-    /// - Under [`Routing::Ranges`], the [key of a range](crate::Space::key) does not tell its
-    ///   shard. If the node has no such lock and does not serve all keys, the state is
-    ///   [`Unrouted`](ShardState::Unrouted). Try to lock the range instead.
-    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
-        self.locks
-            .read_known(&key, || self.locks.longest_holder(self.key(&key)))
-    }
-
-    /// Returns all live leases of `key`, like [`LockManager::holders`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`holder`](Self::holder).
-    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
-        self.locks
-            .read_known(&key, || self.locks.all_holders(self.key(&key)))
+    /// Returns a hash of the cluster's name, the routing, the epoch bits, the key hash and its
+    /// seed. Nodes can share shards only if it is equal.
+    #[must_use]
+    pub fn fingerprint(&self) -> u128 {
+        self.fingerprint
     }
 }
 

@@ -186,6 +186,7 @@ pub struct Replica {
     mismatch: Option<&'static str>,
 }
 
+/// # Applying a log
 impl Replica {
     /// Creates a replica at the start of the log, with the default options.
     ///
@@ -238,221 +239,6 @@ impl Replica {
             })
             .build()?;
         Ok(Self::assemble(locks, clock, Timestamp::ZERO, 0, max_leases))
-    }
-
-    /// Creates a replica from a checkpoint of another one, at the same index of the log.
-    ///
-    /// # Errors
-    ///
-    /// - [`RestoreError::NotOfAReplica`] if the checkpoint is of a manager.
-    /// - [`RestoreError::Replica`] if no replica can be in such a state.
-    /// - [`RestoreError::NoRoom`] and [`RestoreError::Build`] if there is not enough memory.
-    ///
-    /// ```
-    /// use tenure::HashSeed;
-    /// use tenure::replica::Replica;
-    ///
-    /// let replica = Replica::new(HashSeed::new(7))?;
-    /// let other = Replica::from_checkpoint(&replica.checkpoint())?;
-    /// assert_eq!(other.checkpoint(), replica.checkpoint());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn from_checkpoint(checkpoint: &Checkpoint) -> Result<Self, RestoreError> {
-        let content = checkpoint.content();
-        let log = content.log.ok_or(RestoreError::NotOfAReplica)?;
-        let now = checkpoint.now();
-        let max_leases = log.max_leases as usize;
-        check(checkpoint, log)?;
-        let clock = ManualClock::new();
-        clock.set(now);
-        let origin = TokenOrigin {
-            floor: Token(log.last_applied),
-            exact: true,
-        };
-        let locks = builder(&clock, checkpoint.tick(), max_leases).restore_from(
-            checkpoint,
-            Duration::ZERO,
-            origin,
-        )?;
-        Ok(Self::assemble(
-            locks,
-            clock,
-            now,
-            log.last_applied,
-            max_leases,
-        ))
-    }
-
-    fn assemble(
-        locks: LockManager,
-        clock: ManualClock,
-        now: Timestamp,
-        last_applied: u64,
-        max_leases: usize,
-    ) -> Self {
-        let tick = locks.tick();
-        Self {
-            locks,
-            clock,
-            now,
-            end: end(tick),
-            max_ttl: max_ttl(tick),
-            last_applied,
-            max_leases,
-            mismatch: None,
-        }
-    }
-
-    /// Returns the complete state, for [`from_checkpoint`](Self::from_checkpoint).
-    ///
-    /// It is the same, byte for byte, on every replica that has applied the same log up to the same
-    /// index. Takes time linear in the number of leases and buckets.
-    ///
-    /// ```
-    /// use tenure::HashSeed;
-    /// use tenure::replica::Replica;
-    ///
-    /// let checkpoint = Replica::new(HashSeed::new(7))?.checkpoint();
-    /// assert_eq!(checkpoint.last_applied(), Some(0));
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn checkpoint(&self) -> Checkpoint {
-        let mut content = save(self.engine());
-        // The table's own floor depends on how often it was resized.
-        content.floor = Token(self.last_applied);
-        content.log = Some(Log {
-            last_applied: self.last_applied,
-            max_leases: self.max_leases as u32,
-        });
-        Checkpoint::new(content)
-    }
-
-    /// Returns the index of the last applied command, or 0 if there was none.
-    ///
-    /// ```
-    /// use tenure::{HashSeed, Timestamp};
-    /// use tenure::replica::{Command, Replica};
-    ///
-    /// let mut replica = Replica::new(HashSeed::new(7))?;
-    /// replica.apply(&Command::Advance, Timestamp::ZERO, 3)?;
-    /// assert_eq!(replica.last_applied(), 3);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn last_applied(&self) -> u64 {
-        self.last_applied
-    }
-
-    /// Returns the latest time of all applied commands.
-    ///
-    /// ```
-    /// use tenure::{HashSeed, Timestamp};
-    /// use tenure::replica::{Command, Replica};
-    ///
-    /// let mut replica = Replica::new(HashSeed::new(7))?;
-    /// replica.apply(&Command::Advance, Timestamp::from_nanos(100), 1)?;
-    /// replica.apply(&Command::Advance, Timestamp::from_nanos(90), 2)?;
-    /// assert_eq!(replica.now(), Timestamp::from_nanos(100));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn now(&self) -> Timestamp {
-        self.now
-    }
-
-    /// Returns the latest possible deadline of a lease.
-    ///
-    /// It is 2^42 ticks from zero, less a fortieth, or as many ticks as fit into 64 bits of
-    /// nanoseconds. With a tick of 1 ms, that is 136 years. The replica's time stops there, and all
-    /// requests for leases are refused as [`EndOfTime`](Refusal::EndOfTime).
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{HashSeed, Timestamp};
-    /// use tenure::replica::Replica;
-    ///
-    /// let replica = Replica::new(HashSeed::new(7))?;
-    /// let years = Duration::from_secs(136 * 365 * 24 * 3600);
-    /// assert!(replica.end() > Timestamp::ZERO.saturating_add(years));
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn end(&self) -> Timestamp {
-        self.end
-    }
-
-    /// Returns the key of a name, for a [`Command`].
-    ///
-    /// ```
-    /// use tenure::{HashSeed, ToKey};
-    /// use tenure::replica::Replica;
-    ///
-    /// let seed = HashSeed::new(7);
-    /// let name = "a name of more than fifteen bytes";
-    /// assert_eq!(Replica::new(seed)?.key(name), name.to_key(&seed));
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn key(&self, key: impl ToKey) -> Key {
-        self.locks.key(key)
-    }
-
-    /// Returns the live lease of `key` after the last command, if there is one. Of several leases,
-    /// returns the one that lasts longest.
-    ///
-    /// ```
-    /// use tenure::HashSeed;
-    /// use tenure::replica::Replica;
-    ///
-    /// assert_eq!(Replica::new(HashSeed::new(7))?.holder("a"), None);
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
-        self.locks.longest_holder(self.locks.key(&key))
-    }
-
-    /// Returns the live leases of `key` after the last command, in the order of their tokens.
-    ///
-    /// ```
-    /// use tenure::HashSeed;
-    /// use tenure::replica::Replica;
-    ///
-    /// assert!(Replica::new(HashSeed::new(7))?.holders("a").is_empty());
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
-        self.locks.all_holders(self.locks.key(&key))
-    }
-
-    /// Returns the number of leases that are held after the last command.
-    ///
-    /// ```
-    /// use tenure::HashSeed;
-    /// use tenure::replica::Replica;
-    ///
-    /// assert_eq!(Replica::new(HashSeed::new(7))?.len(), 0);
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.locks.len()
-    }
-
-    /// Returns `true` if no lease is held.
-    ///
-    /// ```
-    /// use tenure::HashSeed;
-    /// use tenure::replica::Replica;
-    ///
-    /// assert!(Replica::new(HashSeed::new(7))?.is_empty());
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.locks.is_empty()
     }
 
     /// Applies the command with index `log_index` of the log, at the time `now`, and returns its
@@ -521,6 +307,252 @@ impl Replica {
 
     fn engine(&self) -> &Engine {
         self.locks.engine()
+    }
+
+    /// Returns the key of a name, for a [`Command`].
+    ///
+    /// ```
+    /// use tenure::{HashSeed, ToKey};
+    /// use tenure::replica::Replica;
+    ///
+    /// let seed = HashSeed::new(7);
+    /// let name = "a name of more than fifteen bytes";
+    /// assert_eq!(Replica::new(seed)?.key(name), name.to_key(&seed));
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn key(&self, key: impl ToKey) -> Key {
+        self.locks.key(key)
+    }
+
+    /// Returns a command that stops each replica with another seed, key hash or option.
+    ///
+    /// Such a replica would make other keys of long names and tuples, and so name other holders.
+    /// Let each new leader propose this first, once it has applied all earlier entries. The first
+    /// check in the log then decides: a replica that differs stops there, and can't lead.
+    ///
+    /// ```
+    /// use tenure::replica::{Replica, ReplicaError};
+    /// use tenure::{HashSeed, Timestamp};
+    ///
+    /// let leader = Replica::new(HashSeed::new(7))?;
+    /// let mut follower = Replica::new(HashSeed::new(8))?;
+    /// let applied = follower.apply(&leader.settings_check(), Timestamp::ZERO, 1);
+    /// assert!(matches!(applied, Err(ReplicaError::Mismatch { .. })));
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn settings_check(&self) -> Command {
+        Command::CheckSettings {
+            keys: self.fingerprint(),
+            tick: self.locks.tick(),
+            max_leases: self.max_leases as u64,
+        }
+    }
+}
+
+/// # Queries
+impl Replica {
+    /// Returns the live lease of `key` after the last command, if there is one. Of several leases,
+    /// returns the one that lasts longest.
+    ///
+    /// ```
+    /// use tenure::HashSeed;
+    /// use tenure::replica::Replica;
+    ///
+    /// assert_eq!(Replica::new(HashSeed::new(7))?.holder("a"), None);
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
+        self.locks.longest_holder(self.locks.key(&key))
+    }
+
+    /// Returns the live leases of `key` after the last command, in the order of their tokens.
+    ///
+    /// ```
+    /// use tenure::HashSeed;
+    /// use tenure::replica::Replica;
+    ///
+    /// assert!(Replica::new(HashSeed::new(7))?.holders("a").is_empty());
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
+        self.locks.all_holders(self.locks.key(&key))
+    }
+
+    /// Returns the number of leases that are held after the last command.
+    ///
+    /// ```
+    /// use tenure::HashSeed;
+    /// use tenure::replica::Replica;
+    ///
+    /// assert_eq!(Replica::new(HashSeed::new(7))?.len(), 0);
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.locks.len()
+    }
+
+    /// Returns `true` if no lease is held.
+    ///
+    /// ```
+    /// use tenure::HashSeed;
+    /// use tenure::replica::Replica;
+    ///
+    /// assert!(Replica::new(HashSeed::new(7))?.is_empty());
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.locks.is_empty()
+    }
+
+    /// Returns the index of the last applied command, or 0 if there was none.
+    ///
+    /// ```
+    /// use tenure::{HashSeed, Timestamp};
+    /// use tenure::replica::{Command, Replica};
+    ///
+    /// let mut replica = Replica::new(HashSeed::new(7))?;
+    /// replica.apply(&Command::Advance, Timestamp::ZERO, 3)?;
+    /// assert_eq!(replica.last_applied(), 3);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn last_applied(&self) -> u64 {
+        self.last_applied
+    }
+
+    /// Returns the latest time of all applied commands.
+    ///
+    /// ```
+    /// use tenure::{HashSeed, Timestamp};
+    /// use tenure::replica::{Command, Replica};
+    ///
+    /// let mut replica = Replica::new(HashSeed::new(7))?;
+    /// replica.apply(&Command::Advance, Timestamp::from_nanos(100), 1)?;
+    /// replica.apply(&Command::Advance, Timestamp::from_nanos(90), 2)?;
+    /// assert_eq!(replica.now(), Timestamp::from_nanos(100));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// Returns the latest possible deadline of a lease.
+    ///
+    /// It is 2^42 ticks from zero, less a fortieth, or as many ticks as fit into 64 bits of
+    /// nanoseconds. With a tick of 1 ms, that is 136 years. The replica's time stops there, and all
+    /// requests for leases are refused as [`EndOfTime`](Refusal::EndOfTime).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{HashSeed, Timestamp};
+    /// use tenure::replica::Replica;
+    ///
+    /// let replica = Replica::new(HashSeed::new(7))?;
+    /// let years = Duration::from_secs(136 * 365 * 24 * 3600);
+    /// assert!(replica.end() > Timestamp::ZERO.saturating_add(years));
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn end(&self) -> Timestamp {
+        self.end
+    }
+}
+
+/// # Checkpoints
+impl Replica {
+    /// Returns the complete state, for [`from_checkpoint`](Self::from_checkpoint).
+    ///
+    /// It is the same, byte for byte, on every replica that has applied the same log up to the same
+    /// index. Takes time linear in the number of leases and buckets.
+    ///
+    /// ```
+    /// use tenure::HashSeed;
+    /// use tenure::replica::Replica;
+    ///
+    /// let checkpoint = Replica::new(HashSeed::new(7))?.checkpoint();
+    /// assert_eq!(checkpoint.last_applied(), Some(0));
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    #[must_use]
+    pub fn checkpoint(&self) -> Checkpoint {
+        let mut content = save(self.engine());
+        // The table's own floor depends on how often it was resized.
+        content.floor = Token(self.last_applied);
+        content.log = Some(Log {
+            last_applied: self.last_applied,
+            max_leases: self.max_leases as u32,
+        });
+        Checkpoint::new(content)
+    }
+
+    /// Creates a replica from a checkpoint of another one, at the same index of the log.
+    ///
+    /// # Errors
+    ///
+    /// - [`RestoreError::NotOfAReplica`] if the checkpoint is of a manager.
+    /// - [`RestoreError::Replica`] if no replica can be in such a state.
+    /// - [`RestoreError::NoRoom`] and [`RestoreError::Build`] if there is not enough memory.
+    ///
+    /// ```
+    /// use tenure::HashSeed;
+    /// use tenure::replica::Replica;
+    ///
+    /// let replica = Replica::new(HashSeed::new(7))?;
+    /// let other = Replica::from_checkpoint(&replica.checkpoint())?;
+    /// assert_eq!(other.checkpoint(), replica.checkpoint());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn from_checkpoint(checkpoint: &Checkpoint) -> Result<Self, RestoreError> {
+        let content = checkpoint.content();
+        let log = content.log.ok_or(RestoreError::NotOfAReplica)?;
+        let now = checkpoint.now();
+        let max_leases = log.max_leases as usize;
+        check(checkpoint, log)?;
+        let clock = ManualClock::new();
+        clock.set(now);
+        let origin = TokenOrigin {
+            floor: Token(log.last_applied),
+            exact: true,
+        };
+        let locks = builder(&clock, checkpoint.tick(), max_leases).restore_from(
+            checkpoint,
+            Duration::ZERO,
+            origin,
+        )?;
+        Ok(Self::assemble(
+            locks,
+            clock,
+            now,
+            log.last_applied,
+            max_leases,
+        ))
+    }
+
+    fn assemble(
+        locks: LockManager,
+        clock: ManualClock,
+        now: Timestamp,
+        last_applied: u64,
+        max_leases: usize,
+    ) -> Self {
+        let tick = locks.tick();
+        Self {
+            locks,
+            clock,
+            now,
+            end: end(tick),
+            max_ttl: max_ttl(tick),
+            last_applied,
+            max_leases,
+            mismatch: None,
+        }
     }
 }
 

@@ -80,6 +80,7 @@ pub struct LockMap<K, V> {
     shared: Arc<Shared<Entries<K, V>>>,
 }
 
+/// # Creating a map
 impl<K, V> LockMap<K, V> {
     /// Creates an empty map.
     #[must_use]
@@ -96,126 +97,6 @@ impl<K, V> LockMap<K, V> {
     fn above(seed: HashSeed, floor: Token) -> Self {
         let shared = Arc::new(Shared::new(seed, floor, Entries::new));
         Self { shared }
-    }
-
-    /// Returns the number of keys that have a value. It waits for no lock: a writer's change counts
-    /// once its guard is dropped or downgraded.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.stripes().each().map(|entries| entries.values()).sum()
-    }
-
-    /// Returns `true` if no key has a value, even if some are [in use](Self::keys_in_use).
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Returns the keys that have a value or a [load](Self::get_or_load) under way, in no order.
-    /// Lock one after the other to visit or evict their values.
-    #[must_use]
-    pub fn keys(&self) -> Vec<K>
-    where
-        K: Clone,
-    {
-        self.keys_of(|entry, round| entry.has_value || round.is_some_and(Round::is_loading))
-    }
-
-    /// Returns the keys that have a guard or a waiter, with a value or without, in no order. An
-    /// owned future, or one that has taken its key, counts from its creation.
-    #[must_use]
-    pub fn keys_in_use(&self) -> Vec<K>
-    where
-        K: Clone,
-    {
-        self.keys_of(|entry, _| entry.pins > 0)
-    }
-
-    fn keys_of(&self, is_selected: Look<K, V, bool>) -> Vec<K>
-    where
-        K: Clone,
-    {
-        let mut keys = Vec::new();
-        for entries in self.stripes().each() {
-            let selected = entries
-                .iter()
-                .filter(|entry| is_selected(entry, entries.loads.find(entry.id)));
-            keys.extend(selected.map(|entry| entry.key.clone()));
-        }
-        keys
-    }
-
-    /// Removes the values, and returns them with their keys, in no order. It waits for no lock, and
-    /// so skips the [keys in use](Self::keys_in_use); [`clear`](Self::clear) waits for them.
-    ///
-    /// The map will not keep the value of a [load](Self::get_or_load) that is under way. Its caller
-    /// still gets that value, but no caller that comes after the `drain` does.
-    ///
-    /// To get all values at a shutdown, start no new calls, and wait until there are none. One
-    /// pass is not enough: a future may join its queue later.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
-    /// # let map = tenure::LockMap::<u64, &str>::new();
-    /// let mut guard = map.write_owned(&7).await;
-    /// tokio::spawn(async move { *guard = Some("late") });
-    /// while let keys @ [_, ..] = &map.keys_in_use()[..] {
-    ///     for key in keys {
-    ///         drop(map.write(key).await);
-    ///     }
-    ///     tokio::task::yield_now().await;
-    /// }
-    /// assert_eq!(map.drain(), [(7, "late")]);
-    /// # }
-    /// ```
-    #[must_use = "the values are dropped otherwise"]
-    pub fn drain(&self) -> Vec<(K, V)> {
-        let mut entries = Vec::new();
-        for mut stripe in self.stripes().each() {
-            stripe.drain_into(&mut entries);
-        }
-        (entries.into_iter())
-            .filter_map(|entry| Some((entry.key, entry.value.into_own()?)))
-            .collect()
-    }
-
-    /// Removes the values for which `keep` returns `false`. It locks one key after the other for
-    /// writing: first the free ones, and then it waits for those in use.
-    ///
-    /// So `keep` also gets the value of a load or a writer that is under way at the first poll. It
-    /// may miss values that come later. A task that holds a key of the map waits for ever.
-    /// [`Retain`] has the owned, blocking and `try` forms.
-    ///
-    /// It takes time in the number of keys, and clones each one. `keep` runs under no mutex.
-    ///
-    /// # Cancel safety
-    ///
-    /// The future may be dropped at any time. Keys in use may then keep their values.
-    ///
-    /// ```
-    /// let map = tenure::LockMap::<u8, u8>::from_iter([(1, 10), (2, 20)]);
-    /// map.retain(|_key, value| *value > 10).wait(); // or `.await`
-    /// assert_eq!(map.keys(), [2]);
-    /// ```
-    pub fn retain<F: FnMut(&K, &mut V) -> bool>(&self, keep: F) -> Retain<'_, K, V, F>
-    where
-        K: Clone,
-    {
-        Retain::new(MapRef::Borrowed(&self.shared), keep, |keep, hold| {
-            let key = hold.key();
-            hold.slot().as_mut().is_some_and(|value| keep(&key, value))
-        })
-    }
-
-    /// Like [`retain`](Self::retain), but removes all values. When it has ended, the map has no
-    /// value whose load began before the first poll.
-    pub fn clear(&self) -> Retain<'_, K, V> {
-        Retain::new(MapRef::Borrowed(&self.shared), (), |(), _| false)
-    }
-
-    #[inline]
-    fn stripes(&self) -> &Stripes<Entries<K, V>> {
-        &self.shared.stripes
     }
 }
 
@@ -250,40 +131,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         drop(key);
         claim
     }
+}
 
-    /// Returns `true` if `key` has a value. Like [`len`](Self::len), it waits for no lock.
-    #[must_use]
-    pub fn contains_key<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> bool
-    where
-        K: Borrow<Q>,
-    {
-        self.look(key, |entry, _| entry.has_value)
-    }
-
-    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
-    /// changed that by the time it returns.
-    #[must_use]
-    pub fn usage<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Usage
-    where
-        K: Borrow<Q>,
-    {
-        self.look(key, |entry, round| {
-            let mut usage = entry.state.usage();
-            usage.waiters += round.map_or(0, Round::missed);
-            usage
-        })
-    }
-
-    /// Returns the default if `key` has no entry.
-    fn look<Q: Hash + Eq + ?Sized, R: Default>(&self, key: &Q, look: Look<K, V, R>) -> R
-    where
-        K: Borrow<Q>,
-    {
-        let hash = self.stripes().hash(self.identity(key));
-        let entries = self.stripes().stripe(hash);
-        (entries.find(hash, key)).map_or_default(|entry| look(entry, entries.loads.find(entry.id)))
-    }
-
+/// # Locking a key
+impl<K: Hash + Eq, V> LockMap<K, V> {
     /// Waits until `key` has no other holder, and locks it for writing.
     ///
     /// A task that holds the key already waits for ever, as with any `RwLock`.
@@ -314,32 +165,22 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         Lock::new(self.wanted(key, self.identity(key)))
     }
 
-    /// Like [`write`](Self::write), but takes the key itself, which need not be `Clone`. [`Lock`]
-    /// has the owned, blocking and `try` forms.
-    pub fn write_key(&self, key: K) -> WriteLock<'_, '_, K, V> {
-        Lock::of_claim(self.claim(key, Access::Write))
-    }
-
-    /// Like [`write_key`](Self::write_key), for reading.
-    pub fn read_key(&self, key: K) -> ReadLock<'_, '_, K, V> {
-        Lock::of_claim(self.claim(key, Access::Read))
-    }
-
-    /// Like [`write`](Self::write), but future and guard borrow nothing, and so can move into
-    /// another task.
-    pub fn write_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> WriteLock<'static, 'static, K, V>
+    /// Like [`write`](Self::write), but blocks the thread; see [`Lock::wait`].
+    #[inline]
+    pub fn blocking_write<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> WriteGuard<'_, K, V>
     where
         K: Borrow<Q>,
     {
-        self.write(key).into_owned()
+        self.write(key).wait()
     }
 
-    /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
-    pub fn read_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> ReadLock<'static, 'static, K, V>
+    /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
+    #[inline]
+    pub fn blocking_read<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> ReadGuard<'_, K, V>
     where
         K: Borrow<Q>,
     {
-        self.read(key).into_owned()
+        self.read(key).wait()
     }
 
     /// Locks `key` for writing, unless that would have to wait.
@@ -361,46 +202,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     {
         self.read(key).try_now()
     }
+}
 
-    /// Like [`try_write`](Self::try_write), with an [owned](Self::write_owned) guard.
-    #[must_use = "dropping the guard releases the lock"]
-    pub fn try_write_owned<Q: KeyRef<K> + ?Sized>(
-        &self,
-        key: &Q,
-    ) -> Option<WriteGuard<'static, K, V>>
-    where
-        K: Borrow<Q>,
-    {
-        self.try_write(key).map(Guard::into_owned)
-    }
-
-    /// Like [`try_read`](Self::try_read), with an [owned](Self::write_owned) guard.
-    #[must_use = "dropping the guard releases the lock"]
-    pub fn try_read_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> Option<ReadGuard<'static, K, V>>
-    where
-        K: Borrow<Q>,
-    {
-        self.try_read(key).map(Guard::into_owned)
-    }
-
-    /// Like [`write`](Self::write), but blocks the thread; see [`Lock::wait`].
-    #[inline]
-    pub fn blocking_write<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> WriteGuard<'_, K, V>
-    where
-        K: Borrow<Q>,
-    {
-        self.write(key).wait()
-    }
-
-    /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
-    #[inline]
-    pub fn blocking_read<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> ReadGuard<'_, K, V>
-    where
-        K: Borrow<Q>,
-    {
-        self.read(key).wait()
-    }
-
+/// # Loading a value once
+impl<K: Hash + Eq, V> LockMap<K, V> {
     /// Locks `key` for reading. If it has no value, first inserts that of `load`, under the write
     /// lock. So other callers wait for the value, and don't load it again.
     ///
@@ -522,7 +327,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     {
         Lookup::new(self.wanted(key, self.identity(key)))
     }
+}
 
+/// # Locking several keys
+impl<K: Hash + Eq, V> LockMap<K, V> {
     /// Locks all `keys` for writing. A key may occur more than once.
     ///
     /// Such calls never deadlock with each other; see
@@ -573,6 +381,217 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
             let identity = self.identity(key);
             (identity, self.wanted(key, identity), access)
         }))
+    }
+}
+
+/// # Owned guards and owned keys
+impl<K: Hash + Eq, V> LockMap<K, V> {
+    /// Like [`write`](Self::write), but future and guard borrow nothing, and so can move into
+    /// another task.
+    pub fn write_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> WriteLock<'static, 'static, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        self.write(key).into_owned()
+    }
+
+    /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
+    pub fn read_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> ReadLock<'static, 'static, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        self.read(key).into_owned()
+    }
+
+    /// Like [`try_write`](Self::try_write), with an [owned](Self::write_owned) guard.
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_write_owned<Q: KeyRef<K> + ?Sized>(
+        &self,
+        key: &Q,
+    ) -> Option<WriteGuard<'static, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.try_write(key).map(Guard::into_owned)
+    }
+
+    /// Like [`try_read`](Self::try_read), with an [owned](Self::write_owned) guard.
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_read_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> Option<ReadGuard<'static, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.try_read(key).map(Guard::into_owned)
+    }
+
+    /// Like [`write`](Self::write), but takes the key itself, which need not be `Clone`. [`Lock`]
+    /// has the owned, blocking and `try` forms.
+    pub fn write_key(&self, key: K) -> WriteLock<'_, '_, K, V> {
+        Lock::of_claim(self.claim(key, Access::Write))
+    }
+
+    /// Like [`write_key`](Self::write_key), for reading.
+    pub fn read_key(&self, key: K) -> ReadLock<'_, '_, K, V> {
+        Lock::of_claim(self.claim(key, Access::Read))
+    }
+}
+
+/// # Looking at a key without a lock
+impl<K: Hash + Eq, V> LockMap<K, V> {
+    /// Returns `true` if `key` has a value. Like [`len`](Self::len), it waits for no lock.
+    #[must_use]
+    pub fn contains_key<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.look(key, |entry, _| entry.has_value)
+    }
+
+    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
+    /// changed that by the time it returns.
+    #[must_use]
+    pub fn usage<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Usage
+    where
+        K: Borrow<Q>,
+    {
+        self.look(key, |entry, round| {
+            let mut usage = entry.state.usage();
+            usage.waiters += round.map_or(0, Round::missed);
+            usage
+        })
+    }
+
+    /// Returns the default if `key` has no entry.
+    fn look<Q: Hash + Eq + ?Sized, R: Default>(&self, key: &Q, look: Look<K, V, R>) -> R
+    where
+        K: Borrow<Q>,
+    {
+        let hash = self.stripes().hash(self.identity(key));
+        let entries = self.stripes().stripe(hash);
+        (entries.find(hash, key)).map_or_default(|entry| look(entry, entries.loads.find(entry.id)))
+    }
+}
+
+/// # All keys
+impl<K, V> LockMap<K, V> {
+    /// Returns the number of keys that have a value. It waits for no lock: a writer's change counts
+    /// once its guard is dropped or downgraded.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.stripes().each().map(|entries| entries.values()).sum()
+    }
+
+    /// Returns `true` if no key has a value, even if some are [in use](Self::keys_in_use).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the keys that have a value or a [load](Self::get_or_load) under way, in no order.
+    /// Lock one after the other to visit or evict their values.
+    #[must_use]
+    pub fn keys(&self) -> Vec<K>
+    where
+        K: Clone,
+    {
+        self.keys_of(|entry, round| entry.has_value || round.is_some_and(Round::is_loading))
+    }
+
+    /// Returns the keys that have a guard or a waiter, with a value or without, in no order. An
+    /// owned future, or one that has taken its key, counts from its creation.
+    #[must_use]
+    pub fn keys_in_use(&self) -> Vec<K>
+    where
+        K: Clone,
+    {
+        self.keys_of(|entry, _| entry.pins > 0)
+    }
+
+    fn keys_of(&self, is_selected: Look<K, V, bool>) -> Vec<K>
+    where
+        K: Clone,
+    {
+        let mut keys = Vec::new();
+        for entries in self.stripes().each() {
+            let selected = entries
+                .iter()
+                .filter(|entry| is_selected(entry, entries.loads.find(entry.id)));
+            keys.extend(selected.map(|entry| entry.key.clone()));
+        }
+        keys
+    }
+
+    /// Removes the values for which `keep` returns `false`. It locks one key after the other for
+    /// writing: first the free ones, and then it waits for those in use.
+    ///
+    /// So `keep` also gets the value of a load or a writer that is under way at the first poll. It
+    /// may miss values that come later. A task that holds a key of the map waits for ever.
+    /// [`Retain`] has the owned, blocking and `try` forms.
+    ///
+    /// It takes time in the number of keys, and clones each one. `keep` runs under no mutex.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time. Keys in use may then keep their values.
+    ///
+    /// ```
+    /// let map = tenure::LockMap::<u8, u8>::from_iter([(1, 10), (2, 20)]);
+    /// map.retain(|_key, value| *value > 10).wait(); // or `.await`
+    /// assert_eq!(map.keys(), [2]);
+    /// ```
+    pub fn retain<F: FnMut(&K, &mut V) -> bool>(&self, keep: F) -> Retain<'_, K, V, F>
+    where
+        K: Clone,
+    {
+        Retain::new(MapRef::Borrowed(&self.shared), keep, |keep, hold| {
+            let key = hold.key();
+            hold.slot().as_mut().is_some_and(|value| keep(&key, value))
+        })
+    }
+
+    /// Like [`retain`](Self::retain), but removes all values. When it has ended, the map has no
+    /// value whose load began before the first poll.
+    pub fn clear(&self) -> Retain<'_, K, V> {
+        Retain::new(MapRef::Borrowed(&self.shared), (), |(), _| false)
+    }
+
+    #[inline]
+    fn stripes(&self) -> &Stripes<Entries<K, V>> {
+        &self.shared.stripes
+    }
+
+    /// Removes the values, and returns them with their keys, in no order. It waits for no lock, and
+    /// so skips the [keys in use](Self::keys_in_use); [`clear`](Self::clear) waits for them.
+    ///
+    /// The map will not keep the value of a [load](Self::get_or_load) that is under way. Its caller
+    /// still gets that value, but no caller that comes after the `drain` does.
+    ///
+    /// To get all values at a shutdown, start no new calls, and wait until there are none. One
+    /// pass is not enough: a future may join its queue later.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
+    /// # let map = tenure::LockMap::<u64, &str>::new();
+    /// let mut guard = map.write_owned(&7).await;
+    /// tokio::spawn(async move { *guard = Some("late") });
+    /// while let keys @ [_, ..] = &map.keys_in_use()[..] {
+    ///     for key in keys {
+    ///         drop(map.write(key).await);
+    ///     }
+    ///     tokio::task::yield_now().await;
+    /// }
+    /// assert_eq!(map.drain(), [(7, "late")]);
+    /// # }
+    /// ```
+    #[must_use = "the values are dropped otherwise"]
+    pub fn drain(&self) -> Vec<(K, V)> {
+        let mut entries = Vec::new();
+        for mut stripe in self.stripes().each() {
+            stripe.drain_into(&mut entries);
+        }
+        (entries.into_iter())
+            .filter_map(|entry| Some((entry.key, entry.value.into_own()?)))
+            .collect()
     }
 }
 

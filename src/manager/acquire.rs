@@ -55,6 +55,7 @@ use crate::sync::Arc;
 use crate::table::{self, Given, table_can_hold};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey, Token, Value};
 
+/// # Waiting for a lease
 impl LockManager {
     /// Waits until `key` is free, and then acquires a lease of length `ttl` on it for `owner`.
     ///
@@ -532,350 +533,10 @@ impl<'m> Acquire<'m> {
         request.session.clone_from(&*self.session);
         engine.requests().enter(request, may_wait)
     }
+}
 
-    /// Acquires a shared lease instead of an exclusive one.
-    ///
-    /// Any number of owners may hold shared leases on a key at the same time, each with its own
-    /// token and deadline. No exclusive lease is granted meanwhile.
-    ///
-    /// A waiter for an exclusive lease is not overtaken by later requests for shared leases.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{AcquireError, LockManager};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let reader = locks.acquire("a", 1, ttl).shared().wait()?;
-    /// let other = locks.acquire("a", 2, ttl).shared().wait()?;
-    /// assert!(other.token() > reader.token());
-    /// // An exclusive lease has to wait for both.
-    /// assert!(locks.try_acquire("a", 3, ttl).is_err());
-    /// # Ok::<(), AcquireError>(())
-    /// ```
-    #[inline]
-    pub fn shared(self) -> Self {
-        self.mode(Mode::Shared)
-    }
-
-    /// Acquires a lease in that mode: exclusive, shared, a permit, or one of the intention modes
-    /// for locks at several levels.
-    ///
-    /// For a shared lease or a permit, [`shared`](Self::shared) and [`permit`](Self::permit) are
-    /// shorter.
-    ///
-    /// # Examples
-    ///
-    /// Two owners write to different rows of a table. A third one can't lease the whole table
-    /// meanwhile.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{AcquireError, LockManager, Mode};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let table = |owner: u64, mode| locks.acquire("orders", owner, ttl).mode(mode).try_now();
-    /// let _one = (table(1, Mode::IntentionExclusive)?, locks.try_acquire("orders/1", 1, ttl)?);
-    /// let _two = (table(2, Mode::IntentionExclusive)?, locks.try_acquire("orders/2", 2, ttl)?);
-    /// assert!(matches!(table(3, Mode::Shared), Err(AcquireError::Held { .. })));
-    /// # Ok::<(), AcquireError>(())
-    /// ```
-    #[inline]
-    pub fn mode(mut self, mode: Mode) -> Self {
-        self.mode = mode;
-        if let Some(options) = &mut self.options {
-            options.permits = None;
-        }
-        self
-    }
-
-    /// Acquires one of `of` permits of the key, from 1 to 2^30 - 1: a semaphore of leases.
-    ///
-    /// No holder's limit is ever exceeded: a request is granted while fewer permits are held than
-    /// its own `of`, and than that of each holder. So a higher limit takes effect when the last
-    /// holder with a lower one has gone, or with [`set_limit`](LockManager::set_limit).
-    ///
-    /// All waiters of a key are in one queue. So a request with a smaller `of` may delay later
-    /// ones, even if their own `of` would admit them.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{AcquireError, LockManager};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let download = |worker: u64| locks.acquire("downloads", worker, ttl).permit(2).try_now();
-    /// let (_first, _second) = (download(1)?, download(2)?);
-    /// assert!(matches!(download(3), Err(AcquireError::Held { .. })));
-    /// # Ok::<(), AcquireError>(())
-    /// ```
-    #[inline]
-    pub fn permit(self, of: u32) -> Self {
-        self.mode(Mode::Permit { of })
-    }
-
-    /// Acquires `count` of `of` permits of the key as one lease: all of them, or none.
-    ///
-    /// The rules of [`permit`](Self::permit) apply. A request that waits has no permit yet, and
-    /// later requests wait behind it. So two large requests never block each other, and small ones
-    /// can't starve a large one. [`Lease::keep_permits`] gives some permits back.
-    ///
-    /// The request fails at once with [`PermitCount`](AcquireError::PermitCount) unless `count` is
-    /// from 1 to `of`. With [`reentrant`](Self::reentrant), it enters a lease that has at least
-    /// `count` permits, and takes no further ones.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{AcquireError, LockManager};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let cores = |job: u64, count| locks.acquire("cores", job, ttl).permits(count, 8).try_now();
-    /// let _large = cores(1, 6)?;
-    /// assert!(matches!(cores(2, 3), Err(AcquireError::Held { .. })));
-    /// assert!(matches!(cores(2, 9), Err(AcquireError::PermitCount { .. })));
-    /// let _small = cores(2, 2)?;
-    /// # Ok::<(), AcquireError>(())
-    /// ```
-    #[doc(alias = "acquire_many")]
-    #[doc(alias = "weight")]
-    #[inline]
-    pub fn permits(self, count: u32, of: u32) -> Self {
-        let mut this = self.permit(of);
-        if count != 1 {
-            this.options().permits = Some(count);
-        }
-        this
-    }
-
-    /// Gives the lease a value of up to [`Value::MAX_LEN`] bytes, such as the holder's address.
-    ///
-    /// The value comes with the grant and goes with the lease. Other callers find it in
-    /// [`Held`](AcquireError::Held), in [`holder`](LockManager::holder) and in all lists, so it
-    /// should be no secret. [`Lease::set_value`] replaces it, and so does a
-    /// [`reentrant`](Self::reentrant) request with a value. An empty value counts as none.
-    ///
-    /// The request fails at once with [`ValueTooLong`](AcquireError::ValueTooLong) if the value is
-    /// longer. The key's queue holds a lease with a value, so calls for it take a mutex.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{AcquireError, LockManager};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let _primary = locks.acquire("shard/7", 1, ttl).value("10.0.0.5:7000").wait()?;
-    /// let Err(AcquireError::Held { value, .. }) = locks.try_acquire("shard/7", 2, ttl) else {
-    ///     panic!("the key is held");
-    /// };
-    /// assert_eq!(value, Some("10.0.0.5:7000".into()));
-    /// # Ok::<(), AcquireError>(())
-    /// ```
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn value(mut self, value: impl Into<Value>) -> Self {
-        // By value: a reference would keep each acquisition of the caller out of registers.
-        let extras = Extras::with_value(self.extras.take(), self.plain.key, value.into());
-        self.extras = ManuallyDrop::new(Some(extras));
-        // The paths for a lease without options would leave the value out.
-        self.options();
-        self
-    }
-
-    /// Enters the owner's existing lease on the key once more, if there is one, instead of waiting
-    /// for it.
-    ///
-    /// The new guard has the same token as the others. The existing lease must have the requested
-    /// mode or a stronger one. It must also belong to the same session as this acquisition, or both
-    /// to none. A hold is granted ahead of all waiters. The key is free once all guards of the
-    /// lease have been released.
-    ///
-    /// The lease lasts as long as its longest hold, in the strongest mode of its holds.
-    /// Releasing a hold also ends what that hold asked for, except its
-    /// [`min_hold`](Self::min_hold). A hold that is never released counts until its own deadline.
-    /// See [`Lease`](Lease#holds).
-    ///
-    /// An [owner](crate::OwnerId) is one thread of control, task or job. The same number on another
-    /// coordinator is another owner, and waits.
-    ///
-    /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
-    /// and can't be entered: if it is shared and this request is for an exclusive one, or if its
-    /// token is too low for [`at_least`](Self::at_least). This does not depend on
-    /// [`deadlock_detection`](crate::Builder::deadlock_detection).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{AcquireError, LockManager};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let outer = locks.acquire("a", 1, ttl).reentrant().wait()?;
-    /// let inner = locks.acquire("a", 1, ttl).reentrant().wait()?;
-    /// assert_eq!(inner.token(), outer.token());
-    /// drop(inner);
-    /// assert!(outer.is_live());
-    /// # Ok::<(), AcquireError>(())
-    /// ```
-    #[inline]
-    pub fn reentrant(mut self) -> Self {
-        self.reentrant = true;
-        self
-    }
-
-    /// Requires a fencing token of at least `token`.
-    ///
-    /// Use it where fencing reaches beyond this process. A quorum of managers passes the highest
-    /// token that any of them has seen. A replicated state machine passes its log index, and sets
-    /// the [`first_token`](crate::Builder::first_token) to 1, so that the index decides and not the
-    /// date.
-    ///
-    /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
-    /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.
-    ///
-    /// The acquisition fails with [`AcquireError::TokensExhausted`] if `token` is above
-    /// 2^63 - 2^56. The last tokens are kept for later grants.
-    #[inline]
-    pub fn at_least(mut self, token: FencingToken) -> Self {
-        self.plain.at_least = token.to_token();
-        self
-    }
-
-    /// Blocks the key for `delay` if the lease ends uncleanly: if it expires, is revoked, or its
-    /// session expires.
-    ///
-    /// This gives the former holder's last operations time to finish, for resources that check no
-    /// fencing token. A clean release has no such effect. A guard that a panic drops counts as an
-    /// unclean end.
-    ///
-    /// [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the delay. This is the
-    /// lock-delay of Chubby and Consul.
-    #[inline]
-    pub fn lock_delay(mut self, delay: Duration) -> Self {
-        self.options().lock_delay = delay;
-        self
-    }
-
-    /// Keeps the key locked for `length` from the grant, even if the lease is released earlier.
-    ///
-    /// For jobs that must not run twice on machines with different clocks. The owner itself is
-    /// refused too. [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the minimum
-    /// hold. This is the `lockAtLeastFor` of ShedLock.
-    #[inline]
-    pub fn min_hold(mut self, length: Duration) -> Self {
-        self.options().min_hold = length;
-        self
-    }
-
-    /// Makes the manager renew the lease each time a third of its TTL has passed.
-    ///
-    /// This ends when the lease is released, or has been held for `max_hold`. In the second case
-    /// the lease ends, and [`Lease::lost`] resolves to [`MaxHold`](crate::Loss::MaxHold).
-    ///
-    /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all
-    /// such leases; no thread is added. If it is delayed for longer than the TTL, the lease expires
-    /// like any other. Such a lease lasts for at least three ticks. In a session, which has to be
-    /// kept alive anyway, only the limit `max_hold` applies. That may be a tick longer than asked
-    /// for.
-    ///
-    /// After a wait, the renewals begin when the future is polled. If that takes longer than the
-    /// TTL, the lease has expired, and the acquisition waits anew.
-    #[inline]
-    pub fn auto_renew(mut self, max_hold: Duration) -> Self {
-        self.options().max_hold = Some(max_hold);
-        self
-    }
-
-    /// Acquires the lease now, or returns why that is not possible. Never waits.
-    ///
-    /// For an exclusive lease without options, call
-    /// [`LockManager::try_acquire`](crate::LockManager::try_acquire).
-    ///
-    /// # Errors
-    ///
-    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
-    /// [`AcquireError::TimedOut`] if the acquisition was polled before: it then leaves the queue.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
-        if let EngineRef::Borrowed(engine, _) = self.engine
-            && self.is_bare()
-            && self.options.is_none()
-            && !self.reentrant
-            && table_can_hold(self.mode)
-        {
-            let plain = self.plain;
-            let mode = self.mode;
-            // It has nothing to drop.
-            std::mem::forget(self);
-            let located = engine.grant_in_mode(plain, mode, coordinated::grant)?;
-            return Ok(Lease::new(engine, plain.key, plain.owner, &located));
-        }
-        self.grant_or(Self::try_slow)
-    }
-
-    #[inline(never)]
-    fn try_slow(mut self) -> Answer {
-        if self.engine.is_closed() {
-            return Err(AcquireError::Closed);
-        }
-        if !matches!(*self.state, State::New) {
-            // It was polled before. Dropping it leaves the queue.
-            return Err(AcquireError::TimedOut);
-        }
-        if self.is_coordinated() {
-            return self.try_coordinated();
-        }
-        *self.state = State::Done;
-        let entered = self.grant_or_join(false)?;
-        Ok(self.engine.get().requests().granted_now(entered)?)
-    }
-
-    /// Like [`try_now`](Self::try_now), but awaits the answer of the key's shard on a
-    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any time. A lease that was granted meanwhile is released.
-    pub async fn try_async(self) -> Result<Lease<'m>, AcquireError> {
-        if !self.is_coordinated() {
-            return self.try_now();
-        }
-        self.try_async_slow().await
-    }
-
-    /// The same without the fast paths, which would take much code at each caller.
-    pub(crate) async fn try_async_slow(self) -> Result<Lease<'m>, AcquireError> {
-        if !self.is_coordinated() {
-            return self.try_now_slow();
-        }
-        let acquired = self.coordinate(self.name(), false)?.await?;
-        Ok(self.lease(&acquired))
-    }
-
-    /// Returns the same acquisition without the borrow of the manager, for a task of its own. It
-    /// resolves to an owned lease.
-    ///
-    /// An owned acquisition does not keep the manager running. When the last
-    /// [`LockManager`](crate::LockManager) handle is dropped, it fails with
-    /// [`Closed`](AcquireError::Closed).
-    #[inline]
-    pub fn into_owned(mut self) -> Acquire<'static> {
-        self.take(self.engine.to_owned_ref())
-    }
-
+/// # Waiting and trying
+impl<'m> Acquire<'m> {
     /// Blocks the thread until the lease is granted.
     ///
     /// In an async runtime, `.await` the acquisition instead. A blocked worker thread may be the
@@ -965,6 +626,87 @@ impl<'m> Acquire<'m> {
         Ok(self.lease(&answer?))
     }
 
+    /// Acquires the lease now, or returns why that is not possible. Never waits.
+    ///
+    /// For an exclusive lease without options, call
+    /// [`LockManager::try_acquire`](crate::LockManager::try_acquire).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
+    /// [`AcquireError::TimedOut`] if the acquisition was polled before: it then leaves the queue.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
+        if let EngineRef::Borrowed(engine, _) = self.engine
+            && self.is_bare()
+            && self.options.is_none()
+            && !self.reentrant
+            && table_can_hold(self.mode)
+        {
+            let plain = self.plain;
+            let mode = self.mode;
+            // It has nothing to drop.
+            std::mem::forget(self);
+            let located = engine.grant_in_mode(plain, mode, coordinated::grant)?;
+            return Ok(Lease::new(engine, plain.key, plain.owner, &located));
+        }
+        self.grant_or(Self::try_slow)
+    }
+
+    #[inline(never)]
+    fn try_slow(mut self) -> Answer {
+        if self.engine.is_closed() {
+            return Err(AcquireError::Closed);
+        }
+        if !matches!(*self.state, State::New) {
+            // It was polled before. Dropping it leaves the queue.
+            return Err(AcquireError::TimedOut);
+        }
+        if self.is_coordinated() {
+            return self.try_coordinated();
+        }
+        *self.state = State::Done;
+        let entered = self.grant_or_join(false)?;
+        Ok(self.engine.get().requests().granted_now(entered)?)
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answer of the key's shard on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A lease that was granted meanwhile is released.
+    pub async fn try_async(self) -> Result<Lease<'m>, AcquireError> {
+        if !self.is_coordinated() {
+            return self.try_now();
+        }
+        self.try_async_slow().await
+    }
+
+    /// The same without the fast paths, which would take much code at each caller.
+    pub(crate) async fn try_async_slow(self) -> Result<Lease<'m>, AcquireError> {
+        if !self.is_coordinated() {
+            return self.try_now_slow();
+        }
+        let acquired = self.coordinate(self.name(), false)?.await?;
+        Ok(self.lease(&acquired))
+    }
+
+    /// Returns the same acquisition without the borrow of the manager, for a task of its own. It
+    /// resolves to an owned lease.
+    ///
+    /// An owned acquisition does not keep the manager running. When the last
+    /// [`LockManager`](crate::LockManager) handle is dropped, it fails with
+    /// [`Closed`](AcquireError::Closed).
+    #[inline]
+    pub fn into_owned(mut self) -> Acquire<'static> {
+        self.take(self.engine.to_owned_ref())
+    }
+
     /// Returns the lease that this acquisition waits for: of several, the one that lasts longest.
     ///
     /// Returns `None` if no lease is in the way. Then the key has been granted to this acquisition,
@@ -995,7 +737,277 @@ impl<'m> Acquire<'m> {
         let _pin = engine.shards().pin_given(self.plain.key, given);
         super::distributed::obstacle(engine, self.plain.key)
     }
+}
 
+/// # Modes and permits
+impl Acquire<'_> {
+    /// Acquires a shared lease instead of an exclusive one.
+    ///
+    /// Any number of owners may hold shared leases on a key at the same time, each with its own
+    /// token and deadline. No exclusive lease is granted meanwhile.
+    ///
+    /// A waiter for an exclusive lease is not overtaken by later requests for shared leases.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let reader = locks.acquire("a", 1, ttl).shared().wait()?;
+    /// let other = locks.acquire("a", 2, ttl).shared().wait()?;
+    /// assert!(other.token() > reader.token());
+    /// // An exclusive lease has to wait for both.
+    /// assert!(locks.try_acquire("a", 3, ttl).is_err());
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[inline]
+    pub fn shared(self) -> Self {
+        self.mode(Mode::Shared)
+    }
+
+    /// Acquires one of `of` permits of the key, from 1 to 2^30 - 1: a semaphore of leases.
+    ///
+    /// No holder's limit is ever exceeded: a request is granted while fewer permits are held than
+    /// its own `of`, and than that of each holder. So a higher limit takes effect when the last
+    /// holder with a lower one has gone, or with [`set_limit`](LockManager::set_limit).
+    ///
+    /// All waiters of a key are in one queue. So a request with a smaller `of` may delay later
+    /// ones, even if their own `of` would admit them.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let download = |worker: u64| locks.acquire("downloads", worker, ttl).permit(2).try_now();
+    /// let (_first, _second) = (download(1)?, download(2)?);
+    /// assert!(matches!(download(3), Err(AcquireError::Held { .. })));
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[inline]
+    pub fn permit(self, of: u32) -> Self {
+        self.mode(Mode::Permit { of })
+    }
+
+    /// Acquires `count` of `of` permits of the key as one lease: all of them, or none.
+    ///
+    /// The rules of [`permit`](Self::permit) apply. A request that waits has no permit yet, and
+    /// later requests wait behind it. So two large requests never block each other, and small ones
+    /// can't starve a large one. [`Lease::keep_permits`] gives some permits back.
+    ///
+    /// The request fails at once with [`PermitCount`](AcquireError::PermitCount) unless `count` is
+    /// from 1 to `of`. With [`reentrant`](Self::reentrant), it enters a lease that has at least
+    /// `count` permits, and takes no further ones.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let cores = |job: u64, count| locks.acquire("cores", job, ttl).permits(count, 8).try_now();
+    /// let _large = cores(1, 6)?;
+    /// assert!(matches!(cores(2, 3), Err(AcquireError::Held { .. })));
+    /// assert!(matches!(cores(2, 9), Err(AcquireError::PermitCount { .. })));
+    /// let _small = cores(2, 2)?;
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[doc(alias = "acquire_many")]
+    #[doc(alias = "weight")]
+    #[inline]
+    pub fn permits(self, count: u32, of: u32) -> Self {
+        let mut this = self.permit(of);
+        if count != 1 {
+            this.options().permits = Some(count);
+        }
+        this
+    }
+
+    /// Acquires a lease in that mode: exclusive, shared, a permit, or one of the intention modes
+    /// for locks at several levels.
+    ///
+    /// For a shared lease or a permit, [`shared`](Self::shared) and [`permit`](Self::permit) are
+    /// shorter.
+    ///
+    /// # Examples
+    ///
+    /// Two owners write to different rows of a table. A third one can't lease the whole table
+    /// meanwhile.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let table = |owner: u64, mode| locks.acquire("orders", owner, ttl).mode(mode).try_now();
+    /// let _one = (table(1, Mode::IntentionExclusive)?, locks.try_acquire("orders/1", 1, ttl)?);
+    /// let _two = (table(2, Mode::IntentionExclusive)?, locks.try_acquire("orders/2", 2, ttl)?);
+    /// assert!(matches!(table(3, Mode::Shared), Err(AcquireError::Held { .. })));
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[inline]
+    pub fn mode(mut self, mode: Mode) -> Self {
+        self.mode = mode;
+        if let Some(options) = &mut self.options {
+            options.permits = None;
+        }
+        self
+    }
+
+    /// Enters the owner's existing lease on the key once more, if there is one, instead of waiting
+    /// for it.
+    ///
+    /// The new guard has the same token as the others. The existing lease must have the requested
+    /// mode or a stronger one. It must also belong to the same session as this acquisition, or both
+    /// to none. A hold is granted ahead of all waiters. The key is free once all guards of the
+    /// lease have been released.
+    ///
+    /// The lease lasts as long as its longest hold, in the strongest mode of its holds.
+    /// Releasing a hold also ends what that hold asked for, except its
+    /// [`min_hold`](Self::min_hold). A hold that is never released counts until its own deadline.
+    /// See [`Lease`](Lease#holds).
+    ///
+    /// An [owner](crate::OwnerId) is one thread of control, task or job. The same number on another
+    /// coordinator is another owner, and waits.
+    ///
+    /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
+    /// and can't be entered: if it is shared and this request is for an exclusive one, or if its
+    /// token is too low for [`at_least`](Self::at_least). This does not depend on
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let outer = locks.acquire("a", 1, ttl).reentrant().wait()?;
+    /// let inner = locks.acquire("a", 1, ttl).reentrant().wait()?;
+    /// assert_eq!(inner.token(), outer.token());
+    /// drop(inner);
+    /// assert!(outer.is_live());
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[inline]
+    pub fn reentrant(mut self) -> Self {
+        self.reentrant = true;
+        self
+    }
+}
+
+/// # Options of the lease
+impl Acquire<'_> {
+    /// Makes the manager renew the lease each time a third of its TTL has passed.
+    ///
+    /// This ends when the lease is released, or has been held for `max_hold`. In the second case
+    /// the lease ends, and [`Lease::lost`] resolves to [`MaxHold`](crate::Loss::MaxHold).
+    ///
+    /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all
+    /// such leases; no thread is added. If it is delayed for longer than the TTL, the lease expires
+    /// like any other. Such a lease lasts for at least three ticks. In a session, which has to be
+    /// kept alive anyway, only the limit `max_hold` applies. That may be a tick longer than asked
+    /// for.
+    ///
+    /// After a wait, the renewals begin when the future is polled. If that takes longer than the
+    /// TTL, the lease has expired, and the acquisition waits anew.
+    #[inline]
+    pub fn auto_renew(mut self, max_hold: Duration) -> Self {
+        self.options().max_hold = Some(max_hold);
+        self
+    }
+
+    /// Gives the lease a value of up to [`Value::MAX_LEN`] bytes, such as the holder's address.
+    ///
+    /// The value comes with the grant and goes with the lease. Other callers find it in
+    /// [`Held`](AcquireError::Held), in [`holder`](LockManager::holder) and in all lists, so it
+    /// should be no secret. [`Lease::set_value`] replaces it, and so does a
+    /// [`reentrant`](Self::reentrant) request with a value. An empty value counts as none.
+    ///
+    /// The request fails at once with [`ValueTooLong`](AcquireError::ValueTooLong) if the value is
+    /// longer. The key's queue holds a lease with a value, so calls for it take a mutex.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let _primary = locks.acquire("shard/7", 1, ttl).value("10.0.0.5:7000").wait()?;
+    /// let Err(AcquireError::Held { value, .. }) = locks.try_acquire("shard/7", 2, ttl) else {
+    ///     panic!("the key is held");
+    /// };
+    /// assert_eq!(value, Some("10.0.0.5:7000".into()));
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn value(mut self, value: impl Into<Value>) -> Self {
+        // By value: a reference would keep each acquisition of the caller out of registers.
+        let extras = Extras::with_value(self.extras.take(), self.plain.key, value.into());
+        self.extras = ManuallyDrop::new(Some(extras));
+        // The paths for a lease without options would leave the value out.
+        self.options();
+        self
+    }
+
+    /// Blocks the key for `delay` if the lease ends uncleanly: if it expires, is revoked, or its
+    /// session expires.
+    ///
+    /// This gives the former holder's last operations time to finish, for resources that check no
+    /// fencing token. A clean release has no such effect. A guard that a panic drops counts as an
+    /// unclean end.
+    ///
+    /// [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the delay. This is the
+    /// lock-delay of Chubby and Consul.
+    #[inline]
+    pub fn lock_delay(mut self, delay: Duration) -> Self {
+        self.options().lock_delay = delay;
+        self
+    }
+
+    /// Keeps the key locked for `length` from the grant, even if the lease is released earlier.
+    ///
+    /// For jobs that must not run twice on machines with different clocks. The owner itself is
+    /// refused too. [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the minimum
+    /// hold. This is the `lockAtLeastFor` of ShedLock.
+    #[inline]
+    pub fn min_hold(mut self, length: Duration) -> Self {
+        self.options().min_hold = length;
+        self
+    }
+
+    /// Requires a fencing token of at least `token`.
+    ///
+    /// Use it where fencing reaches beyond this process. A quorum of managers passes the highest
+    /// token that any of them has seen. A replicated state machine passes its log index, and sets
+    /// the [`first_token`](crate::Builder::first_token) to 1, so that the index decides and not the
+    /// date.
+    ///
+    /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
+    /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.
+    ///
+    /// The acquisition fails with [`AcquireError::TokensExhausted`] if `token` is above
+    /// 2^63 - 2^56. The last tokens are kept for later grants.
+    #[inline]
+    pub fn at_least(mut self, token: FencingToken) -> Self {
+        self.plain.at_least = token.to_token();
+        self
+    }
+}
+
+impl<'m> Acquire<'m> {
     #[inline(never)]
     fn block_timed(mut self, deadline: Option<Instant>) -> Answer {
         self.lift_max_wait();

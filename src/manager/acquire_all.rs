@@ -57,6 +57,7 @@ use crate::sync::spare::SpareList;
 use crate::table::SlotInSession;
 use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, Token, sort_by_key};
 
+/// # Several keys, all or none
 impl LockManager {
     /// Waits until all `keys` are free, and then acquires all of them for `owner`: all or nothing.
     ///

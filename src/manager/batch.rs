@@ -8,6 +8,7 @@ use crate::error::AcquireError;
 use crate::queue::PlainRequest;
 use crate::types::{Key, OwnerId, ToKey, Token};
 
+/// # Many independent keys
 impl LockManager {
     /// Tries to acquire a lease on each of many independent keys. The answers are those of single
     /// calls of [`try_acquire`](Self::try_acquire), in the order of the keys.

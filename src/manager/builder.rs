@@ -26,6 +26,26 @@ use crate::types::{
     FencingToken, HashSeed, KeyHash, Nanos, Prevention, Timestamp, Victim, token_of_now,
 };
 
+/// # Creating a manager
+impl LockManager {
+    /// Creates a manager with the default options; see [`Builder`].
+    ///
+    /// If the driver thread can't be started, the manager runs without one, as with
+    /// [`driver(false)`](Builder::driver). Leases still end at their deadlines for every operation,
+    /// and blocked threads are granted expired leases in time. But tasks that wait, and the memory
+    /// of expired leases, then depend on calls of [`advance`](Self::advance). [`Builder::build`]
+    /// reports this case as an error instead.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::builder().build_or_without_driver()
+    }
+
+    /// Returns a [`Builder`] for a manager with other options.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
 const DEFAULT_MAX_TTL: Duration = Duration::from_hours(366 * 24);
 const MAX_RESOLUTION: Duration = Duration::from_secs(3600);
@@ -127,16 +147,22 @@ impl Default for Builder {
     }
 }
 
+/// # Building
 impl Builder {
-    /// Sets the number of leases that the table is sized for at the start. Default: 0.
+    /// Builds the manager, and starts its threads.
     ///
-    /// The table never shrinks below this size, and grows beyond it by itself. The default makes
-    /// the smallest table (8 KiB).
-    pub fn initial_capacity(mut self, leases: usize) -> Self {
-        self.initial_capacity = leases;
-        self
+    /// # Errors
+    ///
+    /// A [`BuildError`] if an option is out of its range, a thread can't be started, there is no
+    /// memory for the first table, the first block of tokens can't be reserved, or `tokio_time`
+    /// finds no runtime.
+    pub fn build(self) -> Result<LockManager, BuildError> {
+        self.build_with(|_| Ok(()))
     }
+}
 
+/// # Limits
+impl Builder {
     /// Sets the number of leases that may be held at once. Default: 16,777,216, which is all that
     /// the table can index.
     ///
@@ -156,14 +182,6 @@ impl Builder {
         self
     }
 
-    /// Sets the number of acquisitions that may wait for one key. Default: no limit.
-    ///
-    /// Beyond it, an acquisition fails with [`QueueFull`](crate::AcquireError::QueueFull).
-    pub fn max_waiters_per_key(mut self, waiters: usize) -> Self {
-        self.max_waiters_per_key = waiters;
-        self
-    }
-
     /// Sets the number of acquisitions that may wait in all. Default: no limit.
     ///
     /// Beyond it, an acquisition fails with [`QueueFull`](crate::AcquireError::QueueFull).
@@ -172,6 +190,39 @@ impl Builder {
         self
     }
 
+    /// Sets the number of acquisitions that may wait for one key. Default: no limit.
+    ///
+    /// Beyond it, an acquisition fails with [`QueueFull`](crate::AcquireError::QueueFull).
+    pub fn max_waiters_per_key(mut self, waiters: usize) -> Self {
+        self.max_waiters_per_key = waiters;
+        self
+    }
+
+    /// Sets the shortest TTL that is accepted. Default: any TTL above zero.
+    pub fn min_ttl(mut self, ttl: Duration) -> Self {
+        self.min_ttl = Some(ttl);
+        self
+    }
+
+    /// Sets the longest TTL that is accepted. Default: 366 days, or a little less than 2^35 ticks
+    /// if that is shorter.
+    pub fn max_ttl(mut self, ttl: Duration) -> Self {
+        self.max_ttl = Some(ttl);
+        self
+    }
+
+    /// Sets the number of leases that the table is sized for at the start. Default: 0.
+    ///
+    /// The table never shrinks below this size, and grows beyond it by itself. The default makes
+    /// the smallest table (8 KiB).
+    pub fn initial_capacity(mut self, leases: usize) -> Self {
+        self.initial_capacity = leases;
+        self
+    }
+}
+
+/// # Deadlocks
+impl Builder {
     /// Makes acquisitions that have to wait look for deadlocks, along chains of up to `max_depth`
     /// owners that wait for each other. Default: 0, which turns the detection off.
     ///
@@ -212,7 +263,10 @@ impl Builder {
         self.deadlocks.prevention = Some(rule);
         self
     }
+}
 
+/// # Lists
+impl Builder {
     /// Keeps the names of keys that are held or waited for, and the time since when they are held.
     /// Default: `false`.
     ///
@@ -234,7 +288,10 @@ impl Builder {
         self.keep_expired = keep;
         self
     }
+}
 
+/// # Tokens across a restart
+impl Builder {
     /// Sets the lowest token that the manager grants. Default: the date, in nanoseconds since 1970,
     /// so that tokens rise across a restart. On a [simulated](Clock::is_simulated) clock it is 1.
     ///
@@ -294,16 +351,6 @@ impl Builder {
         self
     }
 
-    /// Sets how far [`renew_at_least`](LockManager::renew_at_least) may raise the tokens of a key
-    /// at once. Default: 2^48. Unless there is a [`first_token`](Self::first_token), it counts from
-    /// the date, at which a manager that starts now would begin.
-    ///
-    /// A wrong token of a client then can't use up all tokens there are.
-    pub fn max_raise(mut self, tokens: u64) -> Self {
-        self.max_raise = tokens;
-        self
-    }
-
     /// Sets how long before the end of its authority the manager stops granting leases. Default: a
     /// tenth of the term.
     ///
@@ -315,41 +362,19 @@ impl Builder {
         self
     }
 
-    /// Sets the shortest TTL that is accepted. Default: any TTL above zero.
-    pub fn min_ttl(mut self, ttl: Duration) -> Self {
-        self.min_ttl = Some(ttl);
-        self
-    }
-
-    /// Sets the longest TTL that is accepted. Default: 366 days, or a little less than 2^35 ticks
-    /// if that is shorter.
-    pub fn max_ttl(mut self, ttl: Duration) -> Self {
-        self.max_ttl = Some(ttl);
-        self
-    }
-
-    /// Sets the length of a tick, from 100 microseconds to an hour. Default: 1 ms.
+    /// Sets how far [`renew_at_least`](LockManager::renew_at_least) may raise the tokens of a key
+    /// at once. Default: 2^48. Unless there is a [`first_token`](Self::first_token), it counts from
+    /// the date, at which a manager that starts now would begin.
     ///
-    /// Deadlines are rounded up to a tick, and an expired lease passes to the next waiter up to a
-    /// tick late.
-    ///
-    /// No lease can end later than 2^42 ticks after the manager was built, less a millionth. That
-    /// is 139 years at the default, and 13.9 years at the shortest tick.
-    pub fn tick(mut self, tick: Duration) -> Self {
-        self.tick = tick;
+    /// A wrong token of a client then can't use up all tokens there are.
+    pub fn max_raise(mut self, tokens: u64) -> Self {
+        self.max_raise = tokens;
         self
     }
+}
 
-    /// Sets the clock. Default: [`CoarseClock::shared`].
-    ///
-    /// A [`SystemClock`](crate::SystemClock) reads the real time for each operation, which costs
-    /// more than the rest of the operation.
-    pub fn clock(mut self, clock: impl Clock) -> Self {
-        self.clock = Some(Arc::new(clock));
-        self.tokio_time = false;
-        self
-    }
-
+/// # Time and threads
+impl Builder {
     /// Follows the clock of the Tokio runtime in which [`build`](Self::build) is called, with a
     /// task of that runtime as the driver. Needs the feature `tokio`.
     ///
@@ -393,6 +418,28 @@ impl Builder {
         self
     }
 
+    /// Sets the clock. Default: [`CoarseClock::shared`].
+    ///
+    /// A [`SystemClock`](crate::SystemClock) reads the real time for each operation, which costs
+    /// more than the rest of the operation.
+    pub fn clock(mut self, clock: impl Clock) -> Self {
+        self.clock = Some(Arc::new(clock));
+        self.tokio_time = false;
+        self
+    }
+
+    /// Sets the length of a tick, from 100 microseconds to an hour. Default: 1 ms.
+    ///
+    /// Deadlines are rounded up to a tick, and an expired lease passes to the next waiter up to a
+    /// tick late.
+    ///
+    /// No lease can end later than 2^42 ticks after the manager was built, less a millionth. That
+    /// is 139 years at the default, and 13.9 years at the shortest tick.
+    pub fn tick(mut self, tick: Duration) -> Self {
+        self.tick = tick;
+        self
+    }
+
     /// Sets whether a thread of the manager reclaims expired leases. Default: `true` if the clock
     /// runs in real time. With `tokio_time` the driver is a task, and the default is `true`.
     ///
@@ -416,7 +463,10 @@ impl Builder {
         self.thread_name = name.into();
         self
     }
+}
 
+/// # Hashes of keys
+impl Builder {
     /// Sets the seed with which keys are hashed. Default: a random seed, so that an attacker can't
     /// choose keys that collide. On a [simulated](Clock::is_simulated) clock it is a constant.
     ///
@@ -439,18 +489,9 @@ impl Builder {
         self.key_hash = Some(hash);
         self
     }
+}
 
-    /// Builds the manager, and starts its threads.
-    ///
-    /// # Errors
-    ///
-    /// A [`BuildError`] if an option is out of its range, a thread can't be started, there is no
-    /// memory for the first table, the first block of tokens can't be reserved, or `tokio_time`
-    /// finds no runtime.
-    pub fn build(self) -> Result<LockManager, BuildError> {
-        self.build_with(|_| Ok(()))
-    }
-
+impl Builder {
     /// Builds the manager, and calls `prepare` with the engine before any other thread can use it.
     pub(crate) fn build_with<E: From<BuildError>>(
         self,

@@ -289,6 +289,56 @@ impl LockManager {
 ///
 /// All may be dropped at any time. A change that was polled continues.
 impl LockManager {
+    /// Like [`renew`](Self::renew), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn renew_async(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        self.check_ttl(ttl)?;
+        match self.ask(KeyOp::Renew(ttl), &key, Some(token), Wait::Yield) {
+            Some(asked) => asked.deadline().await,
+            None => self.renew(key, token, ttl),
+        }
+    }
+
+    /// Like [`release`](Self::release), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn release_async(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+    ) -> Result<(), ReleaseError> {
+        match self.ask(KeyOp::Release, &key, Some(token), Wait::Yield) {
+            Some(asked) => asked.released().await,
+            None => self.release(key, token),
+        }
+    }
+
+    /// Like [`validate`](Self::validate), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn validate_async(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+    ) -> Result<Holder, ValidateError> {
+        match self.ask(KeyOp::Validate, &key, Some(token), Wait::Yield) {
+            Some(asked) => asked.validated().await,
+            None => self.validate(key, token),
+        }
+    }
+
     /// Like [`holder`](Self::holder), for a task.
     ///
     /// # Errors
@@ -313,37 +363,89 @@ impl LockManager {
         }
     }
 
-    /// Like [`validate`](Self::validate), for a task.
+    /// Like [`revoke`](Self::revoke), for a task.
     ///
     /// # Errors
     ///
     /// Those of that method.
-    pub async fn validate_async(
-        &self,
-        key: impl ToKey,
-        token: FencingToken,
-    ) -> Result<Holder, ValidateError> {
-        match self.ask(KeyOp::Validate, &key, Some(token), Wait::Yield) {
-            Some(asked) => asked.validated().await,
-            None => self.validate(key, token),
+    pub async fn revoke_async(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
+        match self.ask(KeyOp::Revoke, &key, None, Wait::Yield) {
+            Some(asked) => asked.revoked().await,
+            None => self.revoke(key),
         }
     }
 
-    /// Like [`renew`](Self::renew), for a task.
+    /// Like [`replace`](Self::replace), for a task. If it is dropped, the former leases may have
+    /// ended all the same.
     ///
     /// # Errors
     ///
     /// Those of that method.
-    pub async fn renew_async(
+    pub async fn replace_async(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'_>, AcquireError> {
+        let named = self.named(&key);
+        let plain = PlainRequest {
+            key: named.key,
+            owner: owner.into(),
+            ttl,
+            at_least: Token::NONE,
+        };
+        let Some(acquired) = self.replace_anywhere(named, &plain, Wait::Yield).await else {
+            return self.replace(key, plain.owner, ttl);
+        };
+        let located = self.engine.locate(acquired?);
+        Ok(Lease::new(&self.engine, plain.key, plain.owner, &located))
+    }
+
+    /// Like [`lift_delay`](Self::lift_delay), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn lift_delay_async(&self, key: impl ToKey) -> Result<Duration, LiftError> {
+        match self.ask(KeyOp::LiftDelay, &key, None, Wait::Yield) {
+            Some(asked) => asked.lifted().await,
+            None => self.lift_delay(key),
+        }
+    }
+
+    /// Like [`set_ttl`](Self::set_ttl), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_ttl_async(
         &self,
         key: impl ToKey,
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         self.check_ttl(ttl)?;
-        match self.ask(KeyOp::Renew(ttl), &key, Some(token), Wait::Yield) {
+        match self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Yield) {
             Some(asked) => asked.deadline().await,
-            None => self.renew(key, token, ttl),
+            None => self.set_ttl(key, token, ttl),
+        }
+    }
+
+    /// Like [`transfer`](Self::transfer), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn transfer_async(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        owner: impl Into<OwnerId>,
+    ) -> Result<(), RenewError> {
+        let owner = owner.into();
+        match self.ask(KeyOp::Transfer(owner), &key, Some(token), Wait::Yield) {
+            Some(asked) => asked.deadline().await.map(drop),
+            None => self.transfer(key, token, owner),
         }
     }
 
@@ -390,107 +492,5 @@ impl LockManager {
             }
             self.check_ttl(ttl).map(|()| deadline)
         }))
-    }
-
-    /// Like [`set_ttl`](Self::set_ttl), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn set_ttl_async(
-        &self,
-        key: impl ToKey,
-        token: FencingToken,
-        ttl: Duration,
-    ) -> Result<Timestamp, RenewError> {
-        self.check_ttl(ttl)?;
-        match self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Yield) {
-            Some(asked) => asked.deadline().await,
-            None => self.set_ttl(key, token, ttl),
-        }
-    }
-
-    /// Like [`release`](Self::release), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn release_async(
-        &self,
-        key: impl ToKey,
-        token: FencingToken,
-    ) -> Result<(), ReleaseError> {
-        match self.ask(KeyOp::Release, &key, Some(token), Wait::Yield) {
-            Some(asked) => asked.released().await,
-            None => self.release(key, token),
-        }
-    }
-
-    /// Like [`transfer`](Self::transfer), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn transfer_async(
-        &self,
-        key: impl ToKey,
-        token: FencingToken,
-        owner: impl Into<OwnerId>,
-    ) -> Result<(), RenewError> {
-        let owner = owner.into();
-        match self.ask(KeyOp::Transfer(owner), &key, Some(token), Wait::Yield) {
-            Some(asked) => asked.deadline().await.map(drop),
-            None => self.transfer(key, token, owner),
-        }
-    }
-
-    /// Like [`revoke`](Self::revoke), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn revoke_async(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
-        match self.ask(KeyOp::Revoke, &key, None, Wait::Yield) {
-            Some(asked) => asked.revoked().await,
-            None => self.revoke(key),
-        }
-    }
-
-    /// Like [`lift_delay`](Self::lift_delay), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn lift_delay_async(&self, key: impl ToKey) -> Result<Duration, LiftError> {
-        match self.ask(KeyOp::LiftDelay, &key, None, Wait::Yield) {
-            Some(asked) => asked.lifted().await,
-            None => self.lift_delay(key),
-        }
-    }
-
-    /// Like [`replace`](Self::replace), for a task. If it is dropped, the former leases may have
-    /// ended all the same.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn replace_async(
-        &self,
-        key: impl ToKey,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> Result<Lease<'_>, AcquireError> {
-        let named = self.named(&key);
-        let plain = PlainRequest {
-            key: named.key,
-            owner: owner.into(),
-            ttl,
-            at_least: Token::NONE,
-        };
-        let Some(acquired) = self.replace_anywhere(named, &plain, Wait::Yield).await else {
-            return self.replace(key, plain.owner, ttl);
-        };
-        let located = self.engine.locate(acquired?);
-        Ok(Lease::new(&self.engine, plain.key, plain.owner, &located))
     }
 }

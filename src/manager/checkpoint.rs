@@ -9,6 +9,7 @@ use crate::checkpoint::{Checkpoint, RestoreError};
 use crate::engine::checkpoint::{restore, save};
 use crate::table::TokenOrigin;
 
+/// # Checkpoints
 impl LockManager {
     /// Returns a checkpoint: all live leases, the keys in a lock-delay or minimum hold, and a floor
     /// for future tokens. [`Builder::restore`] builds a manager from it.
@@ -44,6 +45,7 @@ impl LockManager {
     }
 }
 
+/// # Building from a checkpoint
 impl Builder {
     /// Builds a manager that continues where the manager of the checkpoint was.
     ///

@@ -10,20 +10,22 @@ mod distributed;
 mod lock;
 
 use std::fmt;
+use std::iter;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
 use self::distributed::{may_be_in_export, release_slow};
 use super::Lost;
+use super::durable::Durable;
 use super::engine_ref::EngineRef;
 use super::remote::{Wait, blocking};
 use crate::engine::ticks::{BadTtl, TimedRenewal};
 use crate::engine::{Engine, LocatedLease};
-use crate::error::{ReleaseError, RenewError};
+use crate::error::{DurableError, ReleaseError, RenewError};
 use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
-use crate::table::{GrantId, Handle, LeaseMiss, RenewalFailure, WantedDeadline, Wide};
+use crate::table::{FIRST_HOLD, GrantId, Handle, LeaseMiss, RenewalFailure, WantedDeadline, Wide};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// A lease on a key, as a guard: dropping it releases the lease.
@@ -143,6 +145,17 @@ impl<'m> Lease<'m> {
         Self::discard(ManuallyDrop::new(self));
         acquired
     }
+}
+
+/// # The grant
+impl Lease<'_> {
+    /// Returns the fencing token of this grant, which is greater than those of all earlier grants
+    /// of the key.
+    #[must_use]
+    #[inline]
+    pub fn token(&self) -> FencingToken {
+        FencingToken::granted(self.token)
+    }
 
     /// Returns the key, as the manager stores it.
     #[must_use]
@@ -157,159 +170,31 @@ impl<'m> Lease<'m> {
         self.owner
     }
 
-    /// Returns the fencing token of this grant, which is greater than those of all earlier grants
-    /// of the key.
-    #[must_use]
-    #[inline]
-    pub fn token(&self) -> FencingToken {
-        FencingToken::granted(self.token)
-    }
-
-    /// Returns the deadline of the lease on the manager's clock: when it ends unless it is renewed,
-    /// or when it ended.
-    ///
-    /// Under an authority lease (a *term*) it is never beyond the end of the term: the lease is
-    /// safe until then, even if this process is paused. It then advances with each renewal of the
-    /// term.
+    /// Returns the mode of the lease, or its last mode if the lease has ended.
     ///
     /// Costs a few loads for a lease without options, unless a resize has moved it. Takes a lock
-    /// for other leases.
+    /// for other leases. The guard of a coordinating node counts only the holds that have a guard
+    /// there.
     #[must_use]
-    pub fn deadline(&self) -> Timestamp {
-        let time = &self.engine.get().time;
-        let is_distributed = time.is_distributed() && !self.engine.is_closed();
-        time.start_of(if is_distributed {
-            self.safe_deadline()
-        } else {
-            self.last_deadline()
-        })
-    }
-
-    /// The deadline of the lease on this manager, whatever its term is.
-    fn last_deadline(&self) -> Tick {
+    pub fn mode(&self) -> Mode {
         if let Some(guard) = self.coordinated() {
-            return self.tick_of(guard.known().deadline.unwrap_or_default());
+            return guard.mode().unwrap_or(self.handle().mode::<Wide>());
         }
 
-        // The lease may have been renewed by token.
-        self.current_deadline()
-            .unwrap_or_else(|| self.known_deadline())
-    }
-
-    /// Returns how long the lease still lasts, or zero if it is not [live](Self::is_live).
-    ///
-    /// Less is left by the time the caller uses the answer, since the thread may be paused in
-    /// between. A resource has to check the [`token`](Self::token) for that reason.
-    #[must_use]
-    pub fn remaining(&self) -> Duration {
-        if self.engine.is_closed() {
-            return Duration::ZERO;
-        }
-        let time = &self.engine.get().time;
-        let now = time.now();
-        let Some(deadline) = self.live_until(now) else {
-            return Duration::ZERO;
-        };
-        // The check may have waited for another node.
-        let now = if time.is_distributed() {
-            time.now()
-        } else {
-            now
-        };
-        time.until(deadline, now)
-    }
-
-    /// Returns `true` if the lease is in force: not expired, not released and not revoked.
-    ///
-    /// It is `false` while the manager's term has lapsed, and after the export of its shard. It
-    /// becomes `true` again if the term is back or the shard thaws. On a coordinating node it
-    /// asks the shard, and waits for the answer until the [`deadline`](Self::deadline) at most.
-    /// There, `false` is final.
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        !self.engine.is_closed() && self.live_until(self.engine.get().time.now()).is_some()
-    }
-
-    /// Returns `true` if this manager has the lease, and would have it without its other holds.
-    pub(crate) fn lasts_by_itself(&self) -> bool {
-        let engine = self.engine.get();
-        if self.live_here(engine.time.now()).is_none() {
-            return false;
-        }
-        if self.handle().queued_code().is_none() {
-            return true;
-        }
-        let own = engine.queues().hold_deadline(&self.name());
-        own.is_some_and(|deadline| deadline > engine.time.tick_of(engine.time.now()))
-    }
-
-    /// Returns the deadline of the lease if it is after `now` and the lease is in force.
-    fn live_until(&self, now: Timestamp) -> Option<Tick> {
-        if self.engine.get().time.is_distributed() {
-            return self.safe_until(&|| self.live_here(now));
-        }
-        self.live_here(now)
-    }
-
-    /// Returns the deadline of the lease if it is after `now`, whatever its term and its shard are.
-    fn live_here(&self, now: Timestamp) -> Option<Tick> {
-        let engine = self.engine.get();
-        let deadline = self.current_deadline()?;
-        if engine.time.is_before(now, deadline) {
-            return Some(deadline);
-        }
-        // A lease that was reported as over must not be renewed afterwards (I4), so `validate` ends
-        // it. It finds the lease live if another thread has just renewed it.
-        let found = engine.leases().validate(&self.name(), now).ok()?;
-        Some(found.contents.deadline)
-    }
-
-    /// Returns the deadline of the lease if the lease still exists, expired or not.
-    fn current_deadline(&self) -> Option<Tick> {
         let engine = self.engine.get();
         let name = self.name();
-        let (deadline, handle) = engine
-            .leases()
-            .deadline_by_handle(self.handle(), &name)
-            .or_else(|| {
-                let seen = engine.leases().find(&name, engine.time.now())?;
-                Some((seen.contents.deadline, seen.handle))
-            })?;
-        Some(self.note(deadline, handle))
-    }
-
-    #[inline]
-    fn handle(&self) -> Handle {
-        Handle {
-            location: self.location.load(Ordering::Acquire),
-            state: self.state.load(Ordering::Relaxed),
+        // Another guard of the same lease may have downgraded it.
+        if let Some((deadline, handle)) = engine.leases().deadline_by_handle(self.handle(), &name) {
+            self.note(deadline, handle);
+        } else if let Some(seen) = engine.leases().find(&name, engine.time.now()) {
+            self.note(seen.contents.deadline, seen.handle);
         }
+        self.handle().mode::<Wide>()
     }
+}
 
-    /// The deadline in ticks, as this guard last saw it.
-    #[inline]
-    pub(crate) fn known_deadline(&self) -> Tick {
-        Tick(self.deadline.load(Ordering::Relaxed))
-    }
-
-    /// Remembers how the lease was last seen, and returns its deadline.
-    #[inline]
-    fn note(&self, deadline: Tick, handle: Handle) -> Tick {
-        // Release pairs with the acquire in `handle`: the memory of the cell may be new to the
-        // thread that reads it next.
-        self.location.store(handle.location, Ordering::Release);
-        self.state.store(handle.state, Ordering::Relaxed);
-        self.deadline.store(deadline.0, Ordering::Relaxed);
-        deadline
-    }
-
-    fn name(&self) -> GrantId {
-        GrantId {
-            hold: self.handle().hold(),
-            ..self.engine.get().name(self.key(), self.token)
-        }
-    }
-
+/// # Renewing and releasing
+impl Lease<'_> {
     /// Renews the lease: makes it last for `ttl` from now at least, and returns its deadline.
     ///
     /// Never shortens the lease. If the deadline is later already, it stays. If the lease has
@@ -401,6 +286,27 @@ impl<'m> Lease<'m> {
         Ok(engine.time.start_of(self.note(deadline, handle)))
     }
 
+    /// Like [`renew`](Self::renew), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled continues.
+    pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+        if self.engine.is_closed() {
+            return Err(RenewError::Closed);
+        }
+        let until = match self.renew_here(ttl) {
+            Some(until) => until,
+            None => self.renew_remote(ttl, Wait::Yield).await,
+        };
+        Ok(self.engine.get().time.start_of(until?))
+    }
+
     /// Releases the lease, so that the next holder need not wait for its deadline.
     ///
     /// Dropping the guard does the same, but does not return whether the lease was still in force.
@@ -455,26 +361,136 @@ impl<'m> Lease<'m> {
         }
     }
 
-    /// Returns the mode of the lease, or its last mode if the lease has ended.
+    /// Like [`release`](Self::release), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
-    /// Costs a few loads for a lease without options, unless a resize has moved it. Takes a lock
-    /// for other leases. The guard of a coordinating node counts only the holds that have a guard
-    /// there.
-    #[must_use]
-    pub fn mode(&self) -> Mode {
-        if let Some(guard) = self.coordinated() {
-            return guard.mode().unwrap_or(self.handle().mode::<Wide>());
-        }
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it is like dropping the guard.
+    pub async fn release_async(mut self) -> Result<(), ReleaseError> {
+        self.begin_release()
+            .result(self.engine.get(), Wait::Yield)
+            .await
+    }
+}
 
+/// # Whether it still holds
+impl Lease<'_> {
+    /// Returns `true` if the lease is in force: not expired, not released and not revoked.
+    ///
+    /// It is `false` while the manager's term has lapsed, and after the export of its shard. It
+    /// becomes `true` again if the term is back or the shard thaws. On a coordinating node it
+    /// asks the shard, and waits for the answer until the [`deadline`](Self::deadline) at most.
+    /// There, `false` is final.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        !self.engine.is_closed() && self.live_until(self.engine.get().time.now()).is_some()
+    }
+
+    /// Returns `true` if this manager has the lease, and would have it without its other holds.
+    pub(crate) fn lasts_by_itself(&self) -> bool {
+        let engine = self.engine.get();
+        if self.live_here(engine.time.now()).is_none() {
+            return false;
+        }
+        if self.handle().queued_code().is_none() {
+            return true;
+        }
+        let own = engine.queues().hold_deadline(&self.name());
+        own.is_some_and(|deadline| deadline > engine.time.tick_of(engine.time.now()))
+    }
+
+    /// Returns the deadline of the lease if it is after `now` and the lease is in force.
+    fn live_until(&self, now: Timestamp) -> Option<Tick> {
+        if self.engine.get().time.is_distributed() {
+            return self.safe_until(&|| self.live_here(now));
+        }
+        self.live_here(now)
+    }
+
+    /// Returns the deadline of the lease if it is after `now`, whatever its term and its shard are.
+    fn live_here(&self, now: Timestamp) -> Option<Tick> {
+        let engine = self.engine.get();
+        let deadline = self.current_deadline()?;
+        if engine.time.is_before(now, deadline) {
+            return Some(deadline);
+        }
+        // A lease that was reported as over must not be renewed afterwards (I4), so `validate` ends
+        // it. It finds the lease live if another thread has just renewed it.
+        let found = engine.leases().validate(&self.name(), now).ok()?;
+        Some(found.contents.deadline)
+    }
+
+    /// Returns the deadline of the lease if the lease still exists, expired or not.
+    fn current_deadline(&self) -> Option<Tick> {
         let engine = self.engine.get();
         let name = self.name();
-        // Another guard of the same lease may have downgraded it.
-        if let Some((deadline, handle)) = engine.leases().deadline_by_handle(self.handle(), &name) {
-            self.note(deadline, handle);
-        } else if let Some(seen) = engine.leases().find(&name, engine.time.now()) {
-            self.note(seen.contents.deadline, seen.handle);
+        let (deadline, handle) = engine
+            .leases()
+            .deadline_by_handle(self.handle(), &name)
+            .or_else(|| {
+                let seen = engine.leases().find(&name, engine.time.now())?;
+                Some((seen.contents.deadline, seen.handle))
+            })?;
+        Some(self.note(deadline, handle))
+    }
+
+    /// Returns how long the lease still lasts, or zero if it is not [live](Self::is_live).
+    ///
+    /// Less is left by the time the caller uses the answer, since the thread may be paused in
+    /// between. A resource has to check the [`token`](Self::token) for that reason.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        if self.engine.is_closed() {
+            return Duration::ZERO;
         }
-        self.handle().mode::<Wide>()
+        let time = &self.engine.get().time;
+        let now = time.now();
+        let Some(deadline) = self.live_until(now) else {
+            return Duration::ZERO;
+        };
+        // The check may have waited for another node.
+        let now = if time.is_distributed() {
+            time.now()
+        } else {
+            now
+        };
+        time.until(deadline, now)
+    }
+
+    /// Returns the deadline of the lease on the manager's clock: when it ends unless it is renewed,
+    /// or when it ended.
+    ///
+    /// Under an authority lease (a *term*) it is never beyond the end of the term: the lease is
+    /// safe until then, even if this process is paused. It then advances with each renewal of the
+    /// term.
+    ///
+    /// Costs a few loads for a lease without options, unless a resize has moved it. Takes a lock
+    /// for other leases.
+    #[must_use]
+    pub fn deadline(&self) -> Timestamp {
+        let time = &self.engine.get().time;
+        let is_distributed = time.is_distributed() && !self.engine.is_closed();
+        time.start_of(if is_distributed {
+            self.safe_deadline()
+        } else {
+            self.last_deadline()
+        })
+    }
+
+    /// The deadline of the lease on this manager, whatever its term is.
+    fn last_deadline(&self) -> Tick {
+        if let Some(guard) = self.coordinated() {
+            return self.tick_of(guard.known().deadline.unwrap_or_default());
+        }
+
+        // The lease may have been renewed by token.
+        self.current_deadline()
+            .unwrap_or_else(|| self.known_deadline())
     }
 
     /// Returns a future that resolves when the lease is over, to the way in which it ended.
@@ -520,6 +536,166 @@ impl<'m> Lease<'m> {
         Lost::new(engine.queues().signal(&self.name(), deadline)).of(engine)
     }
 
+    /// Waits until the lease is durable in the journal of its shard, as it is now.
+    ///
+    /// Await the result, or call its `wait`. It gives the time until which the lease is safe,
+    /// whichever node fails.
+    pub fn durable(&self) -> Durable {
+        let engine = self.engine.get();
+        if let Some(guard) = self.coordinated() {
+            return Durable::coordinated(engine, guard.confirm());
+        }
+
+        // One that is over or has left has no deadline here. The journal answers for it.
+        let deadline = engine
+            .shards()
+            .for_holder(self.key(), || self.current_deadline());
+        // The journal would answer for the other holds of the lease.
+        if deadline == Some(None) && self.hold() != FIRST_HOLD {
+            let token = self.token();
+            return Durable::of(engine, Err(DurableError::Lost { token }));
+        }
+        let deadline = deadline.flatten().unwrap_or(Tick::ENDLESS);
+        Durable::new(engine, &[self.lock_name()], deadline)
+    }
+}
+
+/// # The guard
+impl Lease<'_> {
+    /// Returns the same guard without the borrow of the manager, so that it can be stored,
+    /// returned, or sent to another thread.
+    ///
+    /// An owned guard does not keep the manager running. When the last
+    /// [`LockManager`](crate::LockManager) handle is dropped, the lease is over, and operations on
+    /// the guard return `Closed`. A client of the network is the exception: it runs for as long as
+    /// its owned guards live. Costs one reference count.
+    pub fn into_owned(mut self) -> Lease<'static> {
+        let owned = Lease {
+            engine: self.engine.to_owned_ref(),
+            key: self.key,
+            token: self.token,
+            owner: self.owner,
+            location: AtomicU64::new(*self.location.get_mut()),
+            state: AtomicU64::new(*self.state.get_mut()),
+            deadline: AtomicU64::new(*self.deadline.get_mut()),
+        };
+        Self::discard(ManuallyDrop::new(self));
+        owned
+    }
+
+    /// Gives up the guard and keeps the lease, and returns its token.
+    ///
+    /// The lease then lasts until its deadline, or until it is
+    /// [released](crate::LockManager::release) by that token.
+    #[inline]
+    pub fn detach(self) -> FencingToken {
+        let token = self.token();
+        let handle = self.handle();
+        let has_holds = handle.queued_code().is_some() || handle.is_in_session();
+        if has_holds && !self.engine.is_closed() {
+            self.engine
+                .get()
+                .requests()
+                .unguard(handle, self.key(), self.token);
+        }
+        Self::discard(ManuallyDrop::new(self));
+        token
+    }
+}
+
+/// # Many leases at once
+impl<'m> Lease<'m> {
+    /// Releases many leases. The answers are those of single calls of [`release`](Self::release),
+    /// in the order of the leases.
+    ///
+    /// Faster than single calls in a large table. Dropping a vector of guards releases them too,
+    /// one by one.
+    ///
+    /// # Cost
+    ///
+    /// One compare-and-swap for each lease, and lock-free, as with single calls. The clock is read
+    /// once for 32 leases. In a small table with the default clock this makes single calls.
+    ///
+    /// The gain is in memory latency, as with
+    /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been held
+    /// so long that they have left the processor's caches. It needs leases of one manager at a
+    /// time; if the leases of several managers are mixed, they are released one by one. The
+    /// returned vector costs one allocation, which [`release_many_into`](Self::release_many_into)
+    /// avoids.
+    ///
+    /// # Errors
+    ///
+    /// For each lease, the errors of [`release`](Self::release).
+    ///
+    /// # Panics
+    ///
+    /// Does not panic by itself. If the iterator panics, the leases that it has returned are
+    /// released.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{Lease, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let answers = locks.try_acquire_many(1..=100, 1, Duration::from_secs(10));
+    /// let leases: Vec<Lease> = answers.into_iter().collect::<Result<_, _>>()?;
+    /// assert!(Lease::release_many(leases).iter().all(Result::is_ok));
+    /// assert!(locks.is_empty());
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    pub fn release_many(
+        leases: impl IntoIterator<Item = Lease<'m>>,
+    ) -> Vec<Result<(), ReleaseError>> {
+        let leases = leases.into_iter();
+        let mut answers = Vec::with_capacity(leases.size_hint().0);
+        Self::release_many_into(leases, &mut answers);
+        answers
+    }
+
+    /// Releases many leases like [`release_many`](Self::release_many), and appends the answers to
+    /// `answers`.
+    ///
+    /// Reusing one vector avoids the allocation.
+    ///
+    /// # Errors
+    ///
+    /// For each lease, the errors of [`release`](Self::release), in `answers`.
+    ///
+    /// # Panics
+    ///
+    /// Does not panic by itself. If the iterator panics, the leases that it has returned are
+    /// released.
+    ///
+    /// # Examples
+    ///
+    /// See [`try_acquire_many_into`](crate::LockManager::try_acquire_many_into).
+    #[inline]
+    pub fn release_many_into(
+        leases: impl IntoIterator<Item = Lease<'m>>,
+        answers: &mut Vec<Result<(), ReleaseError>>,
+    ) {
+        let mut leases = leases.into_iter();
+        let Some(first) = leases.next() else {
+            return;
+        };
+        if first.engine.get().shards().has_exported() || first.engine.get().coordinator().is_some()
+        {
+            Self::release_on_node(iter::once(first).chain(leases), answers);
+        } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
+            answers.push(first.release());
+            for lease in &mut leases {
+                answers.push(lease.release());
+            }
+        } else {
+            Self::release_chunks(iter::once(first).chain(leases), answers);
+        }
+    }
+}
+
+/// # Downgrading
+impl Lease<'_> {
     /// Downgrades an exclusive lease to a shared one, with the same token and deadline.
     ///
     /// Other owners can then share the key, and none of them has held it in between. A
@@ -532,6 +708,54 @@ impl<'m> Lease<'m> {
     /// Those of [`renew`](Self::renew), except those about the TTL.
     pub fn downgrade(&mut self) -> Result<(), RenewError> {
         blocking(self.downgrade_with(Wait::Block))
+    }
+
+    /// Like [`downgrade`](Self::downgrade), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// A call that was polled continues, so rely on the shared mode only.
+    pub async fn downgrade_async(&mut self) -> Result<(), RenewError> {
+        self.downgrade_with(Wait::Yield).await
+    }
+}
+
+impl<'m> Lease<'m> {
+    #[inline]
+    fn handle(&self) -> Handle {
+        Handle {
+            location: self.location.load(Ordering::Acquire),
+            state: self.state.load(Ordering::Relaxed),
+        }
+    }
+
+    /// The deadline in ticks, as this guard last saw it.
+    #[inline]
+    pub(crate) fn known_deadline(&self) -> Tick {
+        Tick(self.deadline.load(Ordering::Relaxed))
+    }
+
+    /// Remembers how the lease was last seen, and returns its deadline.
+    #[inline]
+    fn note(&self, deadline: Tick, handle: Handle) -> Tick {
+        // Release pairs with the acquire in `handle`: the memory of the cell may be new to the
+        // thread that reads it next.
+        self.location.store(handle.location, Ordering::Release);
+        self.state.store(handle.state, Ordering::Relaxed);
+        self.deadline.store(deadline.0, Ordering::Relaxed);
+        deadline
+    }
+
+    fn name(&self) -> GrantId {
+        GrantId {
+            hold: self.handle().hold(),
+            ..self.engine.get().name(self.key(), self.token)
+        }
     }
 
     /// Returns the number of this guard's hold.
@@ -577,46 +801,6 @@ impl<'m> Lease<'m> {
             *cell = None;
         }
         self.note(acquired.deadline, acquired.handle);
-    }
-
-    /// Gives up the guard and keeps the lease, and returns its token.
-    ///
-    /// The lease then lasts until its deadline, or until it is
-    /// [released](crate::LockManager::release) by that token.
-    #[inline]
-    pub fn detach(self) -> FencingToken {
-        let token = self.token();
-        let handle = self.handle();
-        let has_holds = handle.queued_code().is_some() || handle.is_in_session();
-        if has_holds && !self.engine.is_closed() {
-            self.engine
-                .get()
-                .requests()
-                .unguard(handle, self.key(), self.token);
-        }
-        Self::discard(ManuallyDrop::new(self));
-        token
-    }
-
-    /// Returns the same guard without the borrow of the manager, so that it can be stored,
-    /// returned, or sent to another thread.
-    ///
-    /// An owned guard does not keep the manager running. When the last
-    /// [`LockManager`](crate::LockManager) handle is dropped, the lease is over, and operations on
-    /// the guard return `Closed`. A client of the network is the exception: it runs for as long as
-    /// its owned guards live. Costs one reference count.
-    pub fn into_owned(mut self) -> Lease<'static> {
-        let owned = Lease {
-            engine: self.engine.to_owned_ref(),
-            key: self.key,
-            token: self.token,
-            owner: self.owner,
-            location: AtomicU64::new(*self.location.get_mut()),
-            state: AtomicU64::new(*self.state.get_mut()),
-            deadline: AtomicU64::new(*self.deadline.get_mut()),
-        };
-        Self::discard(ManuallyDrop::new(self));
-        owned
     }
 }
 

@@ -106,7 +106,7 @@ impl Drop for DeferredSet<'_> {
     }
 }
 
-impl<'m> MultiLease<'m> {
+impl MultiLease<'_> {
     /// The session of the leases, which is made now if there is none.
     fn session(&self) -> Session<'_> {
         let engine = self.backing.engine();
@@ -137,13 +137,10 @@ impl<'m> MultiLease<'m> {
         (is_live && engine.time.vouches_for_all(now))
             .then(|| engine.time.start_of(deadline.min(engine.time.safe_tick())))
     }
+}
 
-    /// Returns the keys with their fencing tokens, in the order in which they were acquired.
-    #[must_use]
-    pub fn tokens(&self) -> &[(Key, FencingToken)] {
-        &self.held
-    }
-
+/// # The grant
+impl MultiLease<'_> {
     /// Returns the fencing token of a key, or `None` if the key is not among them.
     ///
     /// `key` is the result of [`LockManager::key`](crate::LockManager::key). Takes time in the
@@ -154,23 +151,10 @@ impl<'m> MultiLease<'m> {
         Some(self.held[at].1)
     }
 
-    /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
-    pub fn durable(&self) -> Durable {
-        if let Backing::Coordinated(set) = &self.backing {
-            return set.durable();
-        }
-
-        let session = self.session();
-        let leases: Vec<_> = self
-            .held
-            .iter()
-            .map(|(key, token)| (*key, token.to_token()))
-            .collect();
-        Durable::new(
-            session.engine_ref().get(),
-            &leases,
-            session.core().deadline(),
-        )
+    /// Returns the keys with their fencing tokens, in the order in which they were acquired.
+    #[must_use]
+    pub fn tokens(&self) -> &[(Key, FencingToken)] {
+        &self.held
     }
 
     /// Returns the owner that the leases were granted to.
@@ -178,46 +162,10 @@ impl<'m> MultiLease<'m> {
     pub fn owner(&self) -> OwnerId {
         self.owner
     }
+}
 
-    /// Returns the deadline of all leases on the manager's clock: when they end unless they are
-    /// renewed.
-    #[must_use]
-    pub fn deadline(&self) -> Timestamp {
-        if let Some(deadline) = self.deadline_fast() {
-            return deadline;
-        }
-        let session = self.session();
-        let limit = distributed::limit_of_deadline(&session);
-        session.deadline().min(limit)
-    }
-
-    /// Returns how long the leases still last, or zero if they are not [live](Self::is_live); see
-    /// [`Lease::remaining`](crate::Lease::remaining).
-    #[must_use]
-    pub fn remaining(&self) -> Duration {
-        if !self.is_live() {
-            return Duration::ZERO;
-        }
-        let deadline = self.deadline();
-        deadline.saturating_duration_since(self.backing.engine().get().time.now())
-    }
-
-    /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        if let Backing::Coordinated(set) = &self.backing {
-            return set.is_live();
-        }
-
-        if self.deadline_fast().is_some() {
-            return true;
-        }
-        let session = self.session();
-        session.is_live()
-            && session.apply_to_moved(GuardOp::Check).is_ok()
-            && lost_token(&session).is_none()
-    }
-
+/// # Renewing and releasing
+impl MultiLease<'_> {
     /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
     ///
     /// Never shortens them. Takes constant time after the first call, whatever the number of
@@ -274,16 +222,6 @@ impl<'m> MultiLease<'m> {
                 token: self.first_token(),
             },
         })
-    }
-
-    /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
-    /// [`Revoked`](crate::Loss::Revoked).
-    pub fn lost(&self) -> Lost {
-        if let Backing::Coordinated(set) = &self.backing {
-            return set.lost();
-        }
-
-        self.session().lost()
     }
 
     /// Releases all leases.
@@ -363,26 +301,81 @@ impl<'m> MultiLease<'m> {
             }
         }
     }
+}
 
-    /// Gives up the guard and keeps the leases, and returns their [keys and tokens](Self::tokens).
-    ///
-    /// The leases then last until their deadline, or until each is
-    /// [released](crate::LockManager::release) by its token. They can't be renewed by token. An
-    /// [automatic renewal](crate::AcquireAll::auto_renew) goes on until one of them has ended.
-    #[must_use = "the leases stay until their deadline"]
-    pub fn detach(mut self) -> Vec<(Key, FencingToken)> {
-        match self.take_backing() {
-            Backing::Session(session) => drop(session.kept_open()),
-            Backing::Coordinated(set) => set.detach(),
-            Backing::Deferred(mut set) => {
-                if let Some(record) = set.record.take() {
-                    set.engine.get().sessions().detach_set(record);
-                }
-            }
+/// # Whether it still holds
+impl MultiLease<'_> {
+    /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.is_live();
         }
-        std::mem::take(&mut self.held)
+
+        if self.deadline_fast().is_some() {
+            return true;
+        }
+        let session = self.session();
+        session.is_live()
+            && session.apply_to_moved(GuardOp::Check).is_ok()
+            && lost_token(&session).is_none()
     }
 
+    /// Returns how long the leases still last, or zero if they are not [live](Self::is_live); see
+    /// [`Lease::remaining`](crate::Lease::remaining).
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        if !self.is_live() {
+            return Duration::ZERO;
+        }
+        let deadline = self.deadline();
+        deadline.saturating_duration_since(self.backing.engine().get().time.now())
+    }
+
+    /// Returns the deadline of all leases on the manager's clock: when they end unless they are
+    /// renewed.
+    #[must_use]
+    pub fn deadline(&self) -> Timestamp {
+        if let Some(deadline) = self.deadline_fast() {
+            return deadline;
+        }
+        let session = self.session();
+        let limit = distributed::limit_of_deadline(&session);
+        session.deadline().min(limit)
+    }
+
+    /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
+    /// [`Revoked`](crate::Loss::Revoked).
+    pub fn lost(&self) -> Lost {
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.lost();
+        }
+
+        self.session().lost()
+    }
+
+    /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
+    pub fn durable(&self) -> Durable {
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.durable();
+        }
+
+        let session = self.session();
+        let leases: Vec<_> = self
+            .held
+            .iter()
+            .map(|(key, token)| (*key, token.to_token()))
+            .collect();
+        Durable::new(
+            session.engine_ref().get(),
+            &leases,
+            session.core().deadline(),
+        )
+    }
+}
+
+/// # The guard
+impl<'m> MultiLease<'m> {
     /// Returns the same guard without the borrow of the manager, like
     /// [`Lease::into_owned`](crate::Lease::into_owned).
     pub fn into_owned(mut self) -> MultiLease<'static> {
@@ -415,6 +408,25 @@ impl<'m> MultiLease<'m> {
             unwinding: false,
         });
         std::mem::replace(&mut self.backing, released)
+    }
+
+    /// Gives up the guard and keeps the leases, and returns their [keys and tokens](Self::tokens).
+    ///
+    /// The leases then last until their deadline, or until each is
+    /// [released](crate::LockManager::release) by its token. They can't be renewed by token. An
+    /// [automatic renewal](crate::AcquireAll::auto_renew) goes on until one of them has ended.
+    #[must_use = "the leases stay until their deadline"]
+    pub fn detach(mut self) -> Vec<(Key, FencingToken)> {
+        match self.take_backing() {
+            Backing::Session(session) => drop(session.kept_open()),
+            Backing::Coordinated(set) => set.detach(),
+            Backing::Deferred(mut set) => {
+                if let Some(record) = set.record.take() {
+                    set.engine.get().sessions().detach_set(record);
+                }
+            }
+        }
+        std::mem::take(&mut self.held)
     }
 }
 

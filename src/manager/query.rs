@@ -13,6 +13,7 @@ use crate::routing::ShardState;
 use crate::snapshot::{Holder, KeySnapshot, WaitEdge};
 use crate::types::{FencingToken, Key, Loss, Tick, ToKey, Token};
 
+/// # Who holds a key
 impl LockManager {
     /// Returns the live lease of `key`, if there is one. Of several leases, returns the one that
     /// lasts longest.
@@ -117,42 +118,10 @@ impl LockManager {
             .of(engine)
             .by_token()
     }
+}
 
-    /// Returns the leases that have expired since the last call, with
-    /// [`keep_expired`](crate::Builder::keep_expired).
-    ///
-    /// Each lease is returned once, in the order in which the manager has noticed their ends: by
-    /// the driver thread or [`advance`](Self::advance), or by another caller that has asked for the
-    /// key. A lease that was released, revoked or [replaced](Self::replace) is not among them,
-    /// except perhaps one that was released in the very moment of its deadline. Nor is one that a
-    /// node has exported. They take memory until they are taken, so call this from time to time.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{LockManager, ManualClock};
-    ///
-    /// let clock = ManualClock::new();
-    /// let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    /// let locks = builder.keep_expired(true).build()?;
-    /// let token = locks.try_acquire("a", 1, Duration::from_secs(10))?.detach();
-    /// clock.advance(Duration::from_secs(10));
-    /// locks.advance();
-    /// let expired = locks.take_expired();
-    /// assert_eq!((expired.len(), expired[0].token), (1, token));
-    /// assert!(locks.take_expired().is_empty());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn take_expired(&self) -> Vec<Holder> {
-        let describe = |lease: SeenLease| {
-            let end = self.engine.time.start_of(lease.contents.deadline);
-            Holder::of(&self.engine, lease, end)
-        };
-        self.engine.leases().take_expired().map(describe).collect()
-    }
-
+/// # Lists, events and histograms
+impl LockManager {
     /// Returns an iterator over the live leases, in no particular order.
     ///
     /// To list the waiters too, call [`snapshot`](Self::snapshot).
@@ -238,12 +207,58 @@ impl LockManager {
         Events::new(self.engine.subscribe(capacity), self.engine.weak_share())
     }
 
+    /// Returns the leases that have expired since the last call, with
+    /// [`keep_expired`](crate::Builder::keep_expired).
+    ///
+    /// Each lease is returned once, in the order in which the manager has noticed their ends: by
+    /// the driver thread or [`advance`](Self::advance), or by another caller that has asked for the
+    /// key. A lease that was released, revoked or [replaced](Self::replace) is not among them,
+    /// except perhaps one that was released in the very moment of its deadline. Nor is one that a
+    /// node has exported. They take memory until they are taken, so call this from time to time.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, ManualClock};
+    ///
+    /// let clock = ManualClock::new();
+    /// let builder = LockManager::builder().clock(clock.clone()).driver(false);
+    /// let locks = builder.keep_expired(true).build()?;
+    /// let token = locks.try_acquire("a", 1, Duration::from_secs(10))?.detach();
+    /// clock.advance(Duration::from_secs(10));
+    /// locks.advance();
+    /// let expired = locks.take_expired();
+    /// assert_eq!((expired.len(), expired[0].token), (1, token));
+    /// assert!(locks.take_expired().is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn take_expired(&self) -> Vec<Holder> {
+        let describe = |lease: SeenLease| {
+            let end = self.engine.time.start_of(lease.contents.deadline);
+            Holder::of(&self.engine, lease, end)
+        };
+        self.engine.leases().take_expired().map(describe).collect()
+    }
+
     /// Returns how long leases were held and acquisitions waited so far. Needs the feature
     /// `histograms`.
     #[cfg(feature = "histograms")]
     #[must_use]
     pub fn histograms(&self) -> Histograms {
         self.engine.metrics.histograms()
+    }
+}
+
+/// # Waits and deadlocks
+impl LockManager {
+    /// Returns how many acquisitions wait in the queues of this manager at the moment.
+    ///
+    /// The requests of a coordinator wait on the nodes of their keys, and count there.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.engine.queues().waiting()
     }
 
     /// Returns the last 16 deadlocks that were found, the oldest first.
@@ -297,7 +312,9 @@ impl LockManager {
     pub fn fail_waiter(&self, key: Key, number: u64) -> bool {
         self.engine.waits().fail_waiter(key, number)
     }
+}
 
+impl LockManager {
     /// The live leases of a key of any kind, in the order of their tokens.
     #[inline(never)]
     fn all_live(&self, key: Key) -> Vec<SeenLease> {
@@ -306,13 +323,5 @@ impl LockManager {
             Some(space) => engine.spaces().holders(&space, key).unwrap_or_default(),
             None => engine.leases().all_live(key, engine.time.now()),
         }
-    }
-
-    /// Returns how many acquisitions wait in the queues of this manager at the moment.
-    ///
-    /// The requests of a coordinator wait on the nodes of their keys, and count there.
-    #[must_use]
-    pub fn waiting(&self) -> usize {
-        self.engine.queues().waiting()
     }
 }

@@ -8,7 +8,20 @@ use crate::engine::authority::{Keeper, maintain};
 use crate::error::BuildError;
 use crate::reservation::{ReservationError, Standing};
 
+/// # Under a reservation
 impl LockManager {
+    /// Blocks the thread until the manager may grant leases, for `timeout` of real time at most.
+    ///
+    /// Returns `false` if the manager may not grant leases by then: it has no authority, or has
+    /// resigned. Returns `true` at once if the manager has no reservation. A [`Node`](crate::Node)
+    /// with a term waits for that to be extended.
+    #[must_use]
+    pub fn wait_for_authority(&self, timeout: Duration) -> bool {
+        let has_keeper = self.engine.authority().standing().is_some();
+        !(has_keeper || self.engine.shards().is_node())
+            || self.engine.authority().wait_until_open(timeout)
+    }
+
     /// Returns the state of the manager's [reservation](crate::reservation), or `None` if it has
     /// none.
     ///
@@ -25,18 +38,6 @@ impl LockManager {
     #[must_use]
     pub fn standing(&self) -> Option<Standing> {
         self.engine.authority().standing()
-    }
-
-    /// Blocks the thread until the manager may grant leases, for `timeout` of real time at most.
-    ///
-    /// Returns `false` if the manager may not grant leases by then: it has no authority, or has
-    /// resigned. Returns `true` at once if the manager has no reservation. A [`Node`](crate::Node)
-    /// with a term waits for that to be extended.
-    #[must_use]
-    pub fn wait_for_authority(&self, timeout: Duration) -> bool {
-        let has_keeper = self.engine.authority().standing().is_some();
-        !(has_keeper || self.engine.shards().is_node())
-            || self.engine.authority().wait_until_open(timeout)
     }
 
     /// Stops granting and renewing leases, and gives up the authority once no lease is held.

@@ -7,17 +7,22 @@ mod distributed;
 use std::fmt;
 use std::time::Duration;
 
+use super::durable::Durable;
 use super::engine_ref::EngineRef;
 use super::lost::Lost;
 use super::remote::{Wait, blocking};
 use super::{Acquire, Lease, LockManager, coordinated};
 use crate::engine::seam::coordination::SessionOp;
-use crate::error::{AcquireError, SessionError};
+use crate::error::{AcquireError, DurableError, SessionError};
 use crate::queue::{EndSignal, PlainRequest, SessionCore, add_watch};
+use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::WantedDeadline;
-use crate::types::{HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
+use crate::types::{
+    FencingToken, HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token,
+};
 
+/// # Sessions
 impl LockManager {
     /// Opens a session for `owner`: one TTL for any number of leases.
     ///
@@ -127,6 +132,54 @@ impl<'m> Session<'m> {
         self.slot = slot;
         self
     }
+}
+
+/// # Acquiring leases
+impl<'m> Session<'m> {
+    /// Waits until `key` is free, and then acquires a lease on it that lasts as long as the
+    /// session.
+    ///
+    /// Returns an [`Acquire`], which takes options and can be awaited or blocked on; see
+    /// [`LockManager::acquire`](crate::LockManager::acquire). If the session ends first, the
+    /// acquisition fails with [`SessionOver`](AcquireError::SessionOver).
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
+        let engine = self.engine.get();
+        let acquire = Acquire::of_key(engine, |_| self.engine.clone(), self.plain(&key), &key);
+        acquire.in_session(&self.core, self.lock_delay)
+    }
+
+    /// Acquires a lease on `key` that lasts as long as the session, if the key is free. Never
+    /// waits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire), and
+    /// [`SessionOver`](AcquireError::SessionOver).
+    pub fn try_acquire(&self, key: impl ToKey) -> Result<Lease<'m>, AcquireError> {
+        let plain = self.plain(&key);
+        let engine = self.engine.get();
+        let _pin = engine.shards().name_of(plain.key, &key);
+        if self.lock_delay.is_zero()
+            && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
+        {
+            let engine = self.engine.clone();
+            let owner = plain.owner;
+            return Ok(Lease::with_engine(engine, plain.key, owner, &acquired));
+        }
+        self.acquire(key).try_now()
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn plain(&self, named: &impl ToKey) -> PlainRequest {
+        let key = Key::of_name(named, self.slot, &self.engine.get().seed);
+        PlainRequest {
+            key,
+            owner: self.core.owner,
+            ttl: self.core.ttl,
+            at_least: Token::NONE,
+        }
+    }
 
     /// Sets a lock-delay for the leases that the session acquires from now on.
     ///
@@ -136,7 +189,10 @@ impl<'m> Session<'m> {
         self.lock_delay = delay;
         self
     }
+}
 
+/// # Keeping it alive, and closing it
+impl Session<'_> {
     /// Makes the manager keep the session alive, each time a third of its TTL has passed.
     ///
     /// This ends when the session is closed, or `max_hold` from now. In the second case the session
@@ -175,92 +231,6 @@ impl<'m> Session<'m> {
             engine.renew_session_until(&self.core, engine.sessions().cap_after(max_hold));
         }
         self
-    }
-
-    /// Returns the owner of the session and of its leases.
-    #[must_use]
-    pub fn owner(&self) -> OwnerId {
-        self.core.owner
-    }
-
-    /// Returns the id that [lists](crate::Node::inspect) show for the session, and that
-    /// [`end`](crate::node::inspect::Inspector::end) takes.
-    ///
-    /// On a node that does not coordinate, ask for it before a lease moves. Only then does the next
-    /// node know that lease by this id.
-    #[must_use]
-    pub fn id(&self) -> HolderId {
-        match self.coordinator() {
-            Some(coordinator) => coordinator.id_of_session(&self.core),
-            None => self.engine.get().sessions().id_of(&self.core),
-        }
-    }
-
-    /// Returns the TTL of the session.
-    #[must_use]
-    pub fn ttl(&self) -> Duration {
-        self.core.ttl
-    }
-
-    /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
-    /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end
-    /// of the term. It is not in the future while a lease has [left](Self::take_moved) the
-    /// node.
-    #[must_use]
-    pub fn deadline(&self) -> Timestamp {
-        let engine = self.engine.get();
-        if let Some(coordinator) = self.coordinator() {
-            return coordinator.deadline_of(&self.core);
-        }
-
-        let deadline = self
-            .core
-            .deadline()
-            .min(engine.authority().term_end_of(&self.core));
-        if self.has_exported_lease() {
-            return engine
-                .time
-                .start_of(deadline.min(engine.time.tick_of(engine.time.now())));
-        }
-        engine.time.start_of(deadline)
-    }
-
-    /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
-    /// has lapsed, or one has [left](Self::take_moved) the node. On a coordinating node it is
-    /// `false` after the [`deadline`](Self::deadline), and takes time in the number of shards.
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        let time = &self.engine.get().time;
-        !self.engine.is_closed()
-            && !self.core.is_over(time.tick_of(time.now()))
-            && self.confirm(Tick::ZERO).is_ok()
-            && !self.has_exported_lease()
-            && (self.coordinator()).is_none_or(|own| time.now() < own.deadline_of(&self.core))
-    }
-
-    /// Returns the number of leases that the session holds on this manager.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        if let Some(coordinator) = self.coordinator() {
-            return coordinator.leases_in(&self.core);
-        }
-
-        let engine = self.engine.get();
-        let book = self.core.book.lock();
-        let leases = book.leases();
-        let moved = book.moved.clone();
-        drop(book);
-        // Those that have come here with a deadline of their own.
-        let imported = moved
-            .iter()
-            .filter(|&&(key, token)| engine.leases().is_imported(key, token));
-        leases + imported.count()
-    }
-
-    /// Returns `true` if the session holds no lease.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// Makes the session and all its leases last for the TTL from now, and returns the new
@@ -312,81 +282,6 @@ impl<'m> Session<'m> {
         }
         let kept = self.prolong(self.core.ttl, Wait::Yield).await;
         kept.unwrap_or(Err(SessionError::Over))
-    }
-
-    /// Acquires a lease on `key` that lasts as long as the session, if the key is free. Never
-    /// waits.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire), and
-    /// [`SessionOver`](AcquireError::SessionOver).
-    pub fn try_acquire(&self, key: impl ToKey) -> Result<Lease<'m>, AcquireError> {
-        let plain = self.plain(&key);
-        let engine = self.engine.get();
-        let _pin = engine.shards().name_of(plain.key, &key);
-        if self.lock_delay.is_zero()
-            && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
-        {
-            let engine = self.engine.clone();
-            let owner = plain.owner;
-            return Ok(Lease::with_engine(engine, plain.key, owner, &acquired));
-        }
-        self.acquire(key).try_now()
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn plain(&self, named: &impl ToKey) -> PlainRequest {
-        let key = Key::of_name(named, self.slot, &self.engine.get().seed);
-        PlainRequest {
-            key,
-            owner: self.core.owner,
-            ttl: self.core.ttl,
-            at_least: Token::NONE,
-        }
-    }
-
-    /// Waits until `key` is free, and then acquires a lease on it that lasts as long as the
-    /// session.
-    ///
-    /// Returns an [`Acquire`], which takes options and can be awaited or blocked on; see
-    /// [`LockManager::acquire`](crate::LockManager::acquire). If the session ends first, the
-    /// acquisition fails with [`SessionOver`](AcquireError::SessionOver).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
-        let engine = self.engine.get();
-        let acquire = Acquire::of_key(engine, |_| self.engine.clone(), self.plain(&key), &key);
-        acquire.in_session(&self.core, self.lock_delay)
-    }
-
-    /// Returns a future that resolves when the session is over, to the way in which it ended.
-    ///
-    /// It also resolves when a term of its leases has lapsed, to [`Moved`](Loss::Moved) when the
-    /// shard of one is exported, and on a coordinating node at its [`deadline`](Self::deadline).
-    pub fn lost(&self) -> Lost {
-        let signal = EndSignal::new();
-        let mut book = self.core.book.lock();
-        let is_over = book.closed;
-        if let Some((_, loss)) = book.lost {
-            signal.set(loss);
-        } else if !is_over {
-            add_watch(&mut book.watches, Arc::downgrade(&signal), |watch| watch);
-        }
-        drop(book);
-        if is_over && self.engine.is_closed() {
-            signal.set(Loss::Closed);
-        } else if is_over {
-            signal.set(self.core.loss());
-        }
-        // After the signal is there: an export or the end of the term sets it, or is seen here.
-        if self.has_exported_lease() {
-            signal.set(Loss::Moved);
-        } else if self.confirm(Tick::ZERO).is_err() {
-            signal.set(self.core.loss());
-        } else if let Some(coordinator) = self.coordinator() {
-            coordinator.watch_session(&self.core, &signal);
-        }
-        Lost::new(signal).of(self.engine.get())
     }
 
     /// Closes the session: its keys are free, and its waiting acquisitions fail.
@@ -452,6 +347,128 @@ impl<'m> Session<'m> {
         engine.leases().end_session(&self.core, false)?;
         confirmed.map(drop)
     }
+}
+
+/// # Whether it still holds
+impl Session<'_> {
+    /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
+    /// has lapsed, or one has [left](Self::take_moved) the node. On a coordinating node it is
+    /// `false` after the [`deadline`](Self::deadline), and takes time in the number of shards.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        let time = &self.engine.get().time;
+        !self.engine.is_closed()
+            && !self.core.is_over(time.tick_of(time.now()))
+            && self.confirm(Tick::ZERO).is_ok()
+            && !self.has_exported_lease()
+            && (self.coordinator()).is_none_or(|own| time.now() < own.deadline_of(&self.core))
+    }
+
+    /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
+    /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end
+    /// of the term. It is not in the future while a lease has [left](Self::take_moved) the
+    /// node.
+    #[must_use]
+    pub fn deadline(&self) -> Timestamp {
+        let engine = self.engine.get();
+        if let Some(coordinator) = self.coordinator() {
+            return coordinator.deadline_of(&self.core);
+        }
+
+        let deadline = self
+            .core
+            .deadline()
+            .min(engine.authority().term_end_of(&self.core));
+        if self.has_exported_lease() {
+            return engine
+                .time
+                .start_of(deadline.min(engine.time.tick_of(engine.time.now())));
+        }
+        engine.time.start_of(deadline)
+    }
+
+    /// Returns a future that resolves when the session is over, to the way in which it ended.
+    ///
+    /// It also resolves when a term of its leases has lapsed, to [`Moved`](Loss::Moved) when the
+    /// shard of one is exported, and on a coordinating node at its [`deadline`](Self::deadline).
+    pub fn lost(&self) -> Lost {
+        let signal = EndSignal::new();
+        let mut book = self.core.book.lock();
+        let is_over = book.closed;
+        if let Some((_, loss)) = book.lost {
+            signal.set(loss);
+        } else if !is_over {
+            add_watch(&mut book.watches, Arc::downgrade(&signal), |watch| watch);
+        }
+        drop(book);
+        if is_over && self.engine.is_closed() {
+            signal.set(Loss::Closed);
+        } else if is_over {
+            signal.set(self.core.loss());
+        }
+        // After the signal is there: an export or the end of the term sets it, or is seen here.
+        if self.has_exported_lease() {
+            signal.set(Loss::Moved);
+        } else if self.confirm(Tick::ZERO).is_err() {
+            signal.set(self.core.loss());
+        } else if let Some(coordinator) = self.coordinator() {
+            coordinator.watch_session(&self.core, &signal);
+        }
+        Lost::new(signal).of(self.engine.get())
+    }
+}
+
+/// # The guard
+impl Session<'_> {
+    /// Returns the owner of the session and of its leases.
+    #[must_use]
+    pub fn owner(&self) -> OwnerId {
+        self.core.owner
+    }
+
+    /// Returns the id that [lists](crate::Node::inspect) show for the session, and that
+    /// [`end`](crate::node::inspect::Inspector::end) takes.
+    ///
+    /// On a node that does not coordinate, ask for it before a lease moves. Only then does the next
+    /// node know that lease by this id.
+    #[must_use]
+    pub fn id(&self) -> HolderId {
+        match self.coordinator() {
+            Some(coordinator) => coordinator.id_of_session(&self.core),
+            None => self.engine.get().sessions().id_of(&self.core),
+        }
+    }
+
+    /// Returns the TTL of the session.
+    #[must_use]
+    pub fn ttl(&self) -> Duration {
+        self.core.ttl
+    }
+
+    /// Returns the number of leases that the session holds on this manager.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        if let Some(coordinator) = self.coordinator() {
+            return coordinator.leases_in(&self.core);
+        }
+
+        let engine = self.engine.get();
+        let book = self.core.book.lock();
+        let leases = book.leases();
+        let moved = book.moved.clone();
+        drop(book);
+        // Those that have come here with a deadline of their own.
+        let imported = moved
+            .iter()
+            .filter(|&&(key, token)| engine.leases().is_imported(key, token));
+        leases + imported.count()
+    }
+
+    /// Returns `true` if the session holds no lease.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
 
     /// Returns the same session without the borrow of the manager, so that it can be stored,
     /// returned, or sent to another thread.
@@ -468,6 +485,65 @@ impl<'m> Session<'m> {
             unwinding: self.unwinding,
             slot: self.slot,
         }
+    }
+}
+
+/// # On a node
+impl Session<'_> {
+    /// Waits until the session's leases are durable in the journals of their shards, with its last
+    /// heartbeat. Takes time in their number.
+    ///
+    /// Fails with `NotServed` if a lease has [left](Self::take_moved) the node.
+    pub fn durable(&self) -> Durable {
+        if let Some(coordinator) = self.coordinator() {
+            return Durable::coordinated(
+                self.engine.get(),
+                coordinator.on_session(&self.core, SessionOp::Check),
+            );
+        }
+
+        let engine = self.engine.get();
+        let book = self.core.book.lock();
+        let mut leases = book.all_leases();
+        let moved = book.moved.clone();
+        drop(book);
+        if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
+            return Durable::of(engine, Err(DurableError::SessionOver));
+        }
+        // One that has moved here is not taken off the list by its release.
+        leases.retain(|&(key, token)| {
+            !moved.contains(&(key, token))
+                || engine
+                    .leases()
+                    .owned_until(&engine.name(key, token))
+                    .is_some()
+                || engine.shards().is_exported(key)
+        });
+        Durable::new(engine, &leases, self.core.deadline())
+    }
+
+    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
+    /// and forgets them.
+    ///
+    /// Each is a lease of its own on its next node, and lasts as long as the session did at the
+    /// export. Renew and release it there by its token. Until this call, the session is not
+    /// [live](Self::is_live), and [`keep_alive`](Self::keep_alive) fails. A
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node does not need this call.
+    #[must_use]
+    pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
+        let shards = self.engine.get().shards();
+        let mut moved = self.core.moved();
+        moved.retain(|&(key, _)| {
+            shards
+                .refusal(key)
+                .is_some_and(|refusal| refusal.state == ShardState::Closed)
+        });
+        let mut book = self.core.book.lock();
+        moved.retain(|lease| book.moved.remove(lease));
+        moved
+            .into_iter()
+            .map(|(key, token)| (key, FencingToken::granted(token)))
+            .collect()
     }
 }
 

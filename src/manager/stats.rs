@@ -80,7 +80,24 @@ pub struct Stats {
     pub names: usize,
 }
 
+/// # Counters and memory
 impl LockManager {
+    /// Returns the number of leases that are held.
+    ///
+    /// This includes expired leases that have not been reclaimed yet. The number is exact while no
+    /// other thread uses the manager. Takes time in the number of threads.
+    #[must_use]
+    #[inline(never)]
+    pub fn len(&self) -> usize {
+        usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
+    }
+
+    /// Returns `true` if no lease is held; see [`len`](Self::len).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Returns the counters and the memory use of the manager. Takes time in the number of threads.
     #[must_use]
     pub fn stats(&self) -> Stats {

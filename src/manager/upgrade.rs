@@ -18,6 +18,7 @@ use crate::error::AcquireError;
 use crate::queue::{AcquireRequest, Acquired, EnterResult, PlainRequest};
 use crate::types::{Mode, Token};
 
+/// # Upgrading
 impl<'m> Lease<'m> {
     /// Upgrades a shared lease to an exclusive one, once no other owner shares the key.
     ///

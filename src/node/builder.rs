@@ -11,6 +11,24 @@ use crate::manager::Builder;
 use crate::routing::{EPOCH_BITS, NodeRoutes};
 use crate::types::{HashSeed, KeyHash};
 
+/// # Creating a node
+impl Node {
+    /// Returns a builder for a node with other options.
+    pub fn builder(cluster: &str, routing: Routing) -> NodeBuilder {
+        NodeBuilder::new(cluster, routing)
+    }
+
+    /// Creates a node of the cluster with that name, with the default options. No shard is open
+    /// yet.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`NodeBuilder::build`].
+    pub fn new(cluster: &str, routing: Routing) -> Result<Self, BuildError> {
+        Self::builder(cluster, routing).build()
+    }
+}
+
 /// The options of a [`Node`], made by [`Node::builder`].
 ///
 /// ```
@@ -76,7 +94,10 @@ impl NodeBuilder {
             max_pending_requests: 1 << 18,
         }
     }
+}
 
+/// # Building
+impl NodeBuilder {
     /// Sets the options of the node's manager: its clock, its limits, deadlock detection and so on.
     /// It can't have a [`reservation`](Builder::reservation), since tokens come from epochs.
     ///
@@ -124,96 +145,87 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets how many of a token's 63 bits are the epoch of its shard, from 8 to 24. Default: 20.
-    /// All nodes need the same, for as long as any resource remembers a token.
+    /// Builds the node, and starts its driver thread.
     ///
-    /// The default gives a shard a million epochs, with some 2^42 to 2^43 tokens each. The node's
-    /// busiest key uses them up for all of its shards: in 50 days at a million grants a second.
-    /// Each further bit halves that, and doubles the epochs.
-    pub fn epoch_bits(mut self, bits: u32) -> Self {
-        self.epoch_bits = bits;
-        self
+    /// # Errors
+    ///
+    /// [`BuildError::Node`] if an option of the node is out of range, and the errors of
+    /// [`Builder::build`].
+    pub fn build(mut self) -> Result<Node, BuildError> {
+        if let Some(reason) = self.bad_option() {
+            return Err(BuildError::Node { reason });
+        }
+        // Exports store the fingerprint, and keys that were made under the seed. Neither may change
+        // between versions.
+        let of_name = HashSeed::new(0).derive(self.cluster.as_bytes());
+        let hash = self.locks.given_hash().unwrap_or_default();
+        let seed = self
+            .locks
+            .given_seed()
+            .unwrap_or(of_name)
+            .with_key_hash(hash);
+        let kind: u32 = match self.routing {
+            Routing::Hashed { .. } => 1,
+            Routing::Caller { .. } => 2,
+            Routing::Ranges => 3,
+        };
+        let settings = [kind, self.routing.slots(), self.epoch_bits].map(u32::to_le_bytes);
+        let label: &[u8] = match hash {
+            KeyHash::SipHash => b"tenure: node",
+            KeyHash::Xxh3 => b"tenure: XXH3 node",
+        };
+        let identity = [label, settings.as_flattened(), self.cluster.as_bytes()];
+        let mut routes = NodeRoutes::new(self.routing, self.epoch_bits, self.limit);
+        if self.indexes_shards {
+            routes = routes.and_then(NodeRoutes::indexing_shards);
+        }
+        let mut routes = routes.ok_or(BuildError::OutOfMemory)?;
+        routes.has_spare_epochs = self.has_spare_epochs;
+        routes.drift = Drift::new(self.clock_drift).ok_or(BuildError::Node {
+            reason: "choose a `clock_drift` from 0 to 0.5, such as 0.01 for 1 %",
+        })?;
+        let terms = (self.has_term, self.has_shard_terms);
+        self.locks.tokio_time |= self.tokio_time;
+        let locks = self.locks.build_for_node(seed, routes, terms)?;
+        let fingerprint = seed.derive(&identity.concat()).get();
+        let logs = std::sync::Arc::default();
+        let origin = locks.engine().origin;
+        let given = self.label.clone();
+        let label = self.label.unwrap_or_else(|| default_label(origin));
+        let holders = seam::attach(locks.engine(), &label);
+        let node = Node {
+            server: NodeServer::attach(
+                locks.engine(),
+                &holders,
+                &logs,
+                (self.routing, fingerprint),
+                given,
+                self.max_wait,
+                self.max_pending_requests,
+            ),
+            fingerprint,
+            holders,
+            locks,
+            logs,
+            retry_throttle: std::sync::Arc::default(),
+            routing: self.routing,
+            name: self.cluster.into(),
+            label: label.into(),
+            is_managed: false,
+            grants: self.grants,
+        };
+        if let Some(keeps) = self.key_names {
+            node.keep_names(keeps);
+        }
+        if self.grants == Grants::Coordinated {
+            node.start_coordinating();
+        }
+        Ok(node)
     }
+}
 
-    /// Gives each shard 65,536 more epochs, with higher tokens. Default: they are held back.
-    ///
-    /// Set it when a [check](Node::check_epochs) warns, and restart the nodes one at a time. Locks
-    /// and stored data stay as they are. It also revives a shard that has run out of epochs. The
-    /// nodes may differ in this option, but only those that have it can serve a spare epoch.
-    ///
-    /// A member of a cluster without this option stops if it is given a spare epoch. So after the
-    /// last regular epoch, restart all nodes.
-    ///
-    /// The check warns again when half of the spare epochs are used. After the last one, tokens
-    /// have no bits left. Then start a new cluster once all locks have ended, and reset the tokens
-    /// that your resources have stored.
-    ///
-    /// A spare epoch has 2^38 to 2^39 tokens, as with 24 [`epoch_bits`](Self::epoch_bits).
-    ///
-    /// ```
-    /// use tenure::node::{Node, Routing};
-    ///
-    /// let node = Node::builder("bank", Routing::Ranges).spare_epochs().build()?;
-    /// assert_eq!(node.max_epoch(), 1_040_383 + 65_536);
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    pub fn spare_epochs(mut self) -> Self {
-        self.has_spare_epochs = true;
-        self
-    }
-
-    /// Sets the number of leases that one shard may have. Default: no limit.
-    ///
-    /// At the limit, an acquisition first reclaims expired leases. Then it fails with
-    /// [`ShardFull`](crate::AcquireError::ShardFull), and so does a waiter whose turn comes. An
-    /// import or a merge may take a shard above the limit: no lease is dropped.
-    ///
-    /// Each grant and each end then takes one more compare-and-swap, on a word of its slot. They
-    /// take a lock of the shard instead under [`Routing::Ranges`], near the limit of a shard with
-    /// several slots, or if it has more slots than the limit.
-    pub fn max_leases_per_shard(mut self, leases: usize) -> Self {
-        self.limit = Some(leases);
-        self
-    }
-
-    /// Keeps an index of the keys by shard. Default: none.
-    ///
-    /// With it, a freeze, a close and [`Shard::stats`](super::Shard::stats) take time in the leases
-    /// of their shards. Without it, each such call reads the node's whole table. Choose it if a
-    /// node with many leases often moves small shards one by one. The nodes of a cluster may differ
-    /// in this.
-    ///
-    /// Each grant then takes one of 32 mutexes, and so is no longer lock-free. Releases and
-    /// renewals don't touch the index. A key in use takes about 80 bytes more, and a copy of its
-    /// name if that is long and the node routes by ranges. See
-    /// [performance](crate::manual::performance) for the times.
-    ///
-    /// ```
-    /// use tenure::node::{Node, Routing};
-    ///
-    /// let node = Node::builder("bank", Routing::Hashed { slots: 16_384 }).index_shards().build()?;
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    pub fn index_shards(mut self) -> Self {
-        self.indexes_shards = true;
-        self
-    }
-
-    /// Lets the node grant only under an authority lease, its *term*, which [`Node::extend_term`]
-    /// prolongs. It starts without one.
-    pub fn with_term(mut self) -> Self {
-        self.has_term = true;
-        self
-    }
-
-    /// Lets each shard grant only during a term of its own, which [`Node::extend_shard_term`]
-    /// prolongs: for a node on which each shard has its own leader lease. Otherwise like
-    /// [`with_term`](Self::with_term). With both, a shard needs both.
-    pub fn with_shard_terms(mut self) -> Self {
-        self.has_shard_terms = true;
-        self
-    }
-
+/// # Locks on other nodes
+impl NodeBuilder {
     /// Lets the node's transactions, sessions and leases lock any key or range, whichever node
     /// serves it. That is the default for a member of a [cluster](super::cluster), and for a node
     /// with a [`LogReplica`](super::LogReplica). Any other node grants its own keys lock-free, and
@@ -339,6 +351,61 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its
+    /// locks, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
+    ///
+    /// That includes round trips, and the time for which a shard has no leader.
+    /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut). If its owner asks
+    /// for that key again within two seconds, it keeps its turn.
+    ///
+    /// The limit does not apply to a campaign, nor to a call with a timeout of its own, such as
+    /// [`wait_timeout`](crate::Acquire::wait_timeout).
+    pub fn max_wait(mut self, limit: Duration) -> Self {
+        self.max_wait = limit;
+        self
+    }
+
+    /// Sets by how much the rates of the nodes' clocks may differ, as a fraction from 0 to 0.5.
+    /// Default: 0.01, which is 1 %.
+    ///
+    /// A lock may expire on another clock than that of its holder. So the node takes this part off
+    /// each time that it promises for another node: the deadlines of a
+    /// [coordinator](Self::coordinating), and the result of [`durable`](crate::Lease::durable).
+    /// With the default, a holder counts on 29.7 s of a TTL of 30 s. The key stays locked for the
+    /// whole TTL.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::{Node, Routing};
+    /// use tenure::{LockManager, ManualClock};
+    ///
+    /// let builder = Node::builder("bank", Routing::Hashed { slots: 1 }).clock_drift(0.05);
+    /// let locks = LockManager::builder().clock(ManualClock::new());
+    /// let node = builder.locks(locks).coordinating().build()?;
+    /// node.open(0..1, 1)?;
+    /// let lease = node.try_acquire("alice", 1, Duration::from_secs(100))?;
+    /// assert_eq!(lease.deadline(), node.now().saturating_add(Duration::from_secs(95)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn clock_drift(mut self, fraction: f64) -> Self {
+        self.clock_drift = fraction;
+        self
+    }
+
+    /// Sets whether the node keeps the names of the keys that coordinators lock on it, so that
+    /// [lists](Node::inspect) show no hashes. Default: only if it is a member of a
+    /// [cluster](super::cluster), listens on the network, or has
+    /// [`introspection`](Builder::introspection).
+    ///
+    /// A coordinator sends the first 160 bytes of each name that its key does not have, unless it
+    /// has found that no node keeps them. With `false`, it never sends any: set that if they are
+    /// secret. [`Routing::Ranges`] and the node's own `introspection` use names in any case. The
+    /// manual has [the cost](crate::manual::inspection#costs).
+    pub fn key_names(mut self, keeps: bool) -> Self {
+        self.key_names = Some(keeps);
+        self
+    }
+
     /// Lets a member of a cluster, or a node with a log, grant its own keys lock-free, **before
     /// they are durable**. Default: it [coordinates](Self::coordinating), and returns a lease only
     /// once that has committed.
@@ -386,59 +453,21 @@ impl NodeBuilder {
             Grants::Coordinated | Grants::BeforeDurable => self,
         }
     }
+}
 
-    /// Sets whether the node keeps the names of the keys that coordinators lock on it, so that
-    /// [lists](Node::inspect) show no hashes. Default: only if it is a member of a
-    /// [cluster](super::cluster), listens on the network, or has
-    /// [`introspection`](Builder::introspection).
+/// # Limits
+impl NodeBuilder {
+    /// Sets the number of leases that one shard may have. Default: no limit.
     ///
-    /// A coordinator sends the first 160 bytes of each name that its key does not have, unless it
-    /// has found that no node keeps them. With `false`, it never sends any: set that if they are
-    /// secret. [`Routing::Ranges`] and the node's own `introspection` use names in any case. The
-    /// manual has [the cost](crate::manual::inspection#costs).
-    pub fn key_names(mut self, keeps: bool) -> Self {
-        self.key_names = Some(keeps);
-        self
-    }
-
-    /// Sets by how much the rates of the nodes' clocks may differ, as a fraction from 0 to 0.5.
-    /// Default: 0.01, which is 1 %.
+    /// At the limit, an acquisition first reclaims expired leases. Then it fails with
+    /// [`ShardFull`](crate::AcquireError::ShardFull), and so does a waiter whose turn comes. An
+    /// import or a merge may take a shard above the limit: no lease is dropped.
     ///
-    /// A lock may expire on another clock than that of its holder. So the node takes this part off
-    /// each time that it promises for another node: the deadlines of a
-    /// [coordinator](Self::coordinating), and the result of [`durable`](crate::Lease::durable).
-    /// With the default, a holder counts on 29.7 s of a TTL of 30 s. The key stays locked for the
-    /// whole TTL.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::node::{Node, Routing};
-    /// use tenure::{LockManager, ManualClock};
-    ///
-    /// let builder = Node::builder("bank", Routing::Hashed { slots: 1 }).clock_drift(0.05);
-    /// let locks = LockManager::builder().clock(ManualClock::new());
-    /// let node = builder.locks(locks).coordinating().build()?;
-    /// node.open(0..1, 1)?;
-    /// let lease = node.try_acquire("alice", 1, Duration::from_secs(100))?;
-    /// assert_eq!(lease.deadline(), node.now().saturating_add(Duration::from_secs(95)));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn clock_drift(mut self, fraction: f64) -> Self {
-        self.clock_drift = fraction;
-        self
-    }
-
-    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its
-    /// locks, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
-    ///
-    /// That includes round trips, and the time for which a shard has no leader.
-    /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut). If its owner asks
-    /// for that key again within two seconds, it keeps its turn.
-    ///
-    /// The limit does not apply to a campaign, nor to a call with a timeout of its own, such as
-    /// [`wait_timeout`](crate::Acquire::wait_timeout).
-    pub fn max_wait(mut self, limit: Duration) -> Self {
-        self.max_wait = limit;
+    /// Each grant and each end then takes one more compare-and-swap, on a word of its slot. They
+    /// take a lock of the shard instead under [`Routing::Ranges`], near the limit of a shard with
+    /// several slots, or if it has more slots than the limit.
+    pub fn max_leases_per_shard(mut self, leases: usize) -> Self {
+        self.limit = Some(leases);
         self
     }
 
@@ -469,82 +498,86 @@ impl NodeBuilder {
             None
         }
     }
+}
 
-    /// Builds the node, and starts its driver thread.
+/// # Shards and epochs
+impl NodeBuilder {
+    /// Keeps an index of the keys by shard. Default: none.
     ///
-    /// # Errors
+    /// With it, a freeze, a close and [`Shard::stats`](super::Shard::stats) take time in the leases
+    /// of their shards. Without it, each such call reads the node's whole table. Choose it if a
+    /// node with many leases often moves small shards one by one. The nodes of a cluster may differ
+    /// in this.
     ///
-    /// [`BuildError::Node`] if an option of the node is out of range, and the errors of
-    /// [`Builder::build`].
-    pub fn build(mut self) -> Result<Node, BuildError> {
-        if let Some(reason) = self.bad_option() {
-            return Err(BuildError::Node { reason });
-        }
-        // Exports store the fingerprint, and keys that were made under the seed. Neither may change
-        // between versions.
-        let of_name = HashSeed::new(0).derive(self.cluster.as_bytes());
-        let hash = self.locks.given_hash().unwrap_or_default();
-        let seed = self
-            .locks
-            .given_seed()
-            .unwrap_or(of_name)
-            .with_key_hash(hash);
-        let kind: u32 = match self.routing {
-            Routing::Hashed { .. } => 1,
-            Routing::Caller { .. } => 2,
-            Routing::Ranges => 3,
-        };
-        let settings = [kind, self.routing.slots(), self.epoch_bits].map(u32::to_le_bytes);
-        let label: &[u8] = match hash {
-            KeyHash::SipHash => b"tenure: node",
-            KeyHash::Xxh3 => b"tenure: XXH3 node",
-        };
-        let identity = [label, settings.as_flattened(), self.cluster.as_bytes()];
-        let mut routes = NodeRoutes::new(self.routing, self.epoch_bits, self.limit);
-        if self.indexes_shards {
-            routes = routes.and_then(NodeRoutes::indexing_shards);
-        }
-        let mut routes = routes.ok_or(BuildError::OutOfMemory)?;
-        routes.has_spare_epochs = self.has_spare_epochs;
-        routes.drift = Drift::new(self.clock_drift).ok_or(BuildError::Node {
-            reason: "choose a `clock_drift` from 0 to 0.5, such as 0.01 for 1 %",
-        })?;
-        let terms = (self.has_term, self.has_shard_terms);
-        self.locks.tokio_time |= self.tokio_time;
-        let locks = self.locks.build_for_node(seed, routes, terms)?;
-        let fingerprint = seed.derive(&identity.concat()).get();
-        let logs = std::sync::Arc::default();
-        let origin = locks.engine().origin;
-        let given = self.label.clone();
-        let label = self.label.unwrap_or_else(|| default_label(origin));
-        let holders = seam::attach(locks.engine(), &label);
-        let node = Node {
-            server: NodeServer::attach(
-                locks.engine(),
-                &holders,
-                &logs,
-                (self.routing, fingerprint),
-                given,
-                self.max_wait,
-                self.max_pending_requests,
-            ),
-            fingerprint,
-            holders,
-            locks,
-            logs,
-            retry_throttle: std::sync::Arc::default(),
-            routing: self.routing,
-            name: self.cluster.into(),
-            label: label.into(),
-            is_managed: false,
-            grants: self.grants,
-        };
-        if let Some(keeps) = self.key_names {
-            node.keep_names(keeps);
-        }
-        if self.grants == Grants::Coordinated {
-            node.start_coordinating();
-        }
-        Ok(node)
+    /// Each grant then takes one of 32 mutexes, and so is no longer lock-free. Releases and
+    /// renewals don't touch the index. A key in use takes about 80 bytes more, and a copy of its
+    /// name if that is long and the node routes by ranges. See
+    /// [performance](crate::manual::performance) for the times.
+    ///
+    /// ```
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Hashed { slots: 16_384 }).index_shards().build()?;
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    pub fn index_shards(mut self) -> Self {
+        self.indexes_shards = true;
+        self
+    }
+
+    /// Sets how many of a token's 63 bits are the epoch of its shard, from 8 to 24. Default: 20.
+    /// All nodes need the same, for as long as any resource remembers a token.
+    ///
+    /// The default gives a shard a million epochs, with some 2^42 to 2^43 tokens each. The node's
+    /// busiest key uses them up for all of its shards: in 50 days at a million grants a second.
+    /// Each further bit halves that, and doubles the epochs.
+    pub fn epoch_bits(mut self, bits: u32) -> Self {
+        self.epoch_bits = bits;
+        self
+    }
+
+    /// Gives each shard 65,536 more epochs, with higher tokens. Default: they are held back.
+    ///
+    /// Set it when a [check](Node::check_epochs) warns, and restart the nodes one at a time. Locks
+    /// and stored data stay as they are. It also revives a shard that has run out of epochs. The
+    /// nodes may differ in this option, but only those that have it can serve a spare epoch.
+    ///
+    /// A member of a cluster without this option stops if it is given a spare epoch. So after the
+    /// last regular epoch, restart all nodes.
+    ///
+    /// The check warns again when half of the spare epochs are used. After the last one, tokens
+    /// have no bits left. Then start a new cluster once all locks have ended, and reset the tokens
+    /// that your resources have stored.
+    ///
+    /// A spare epoch has 2^38 to 2^39 tokens, as with 24 [`epoch_bits`](Self::epoch_bits).
+    ///
+    /// ```
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges).spare_epochs().build()?;
+    /// assert_eq!(node.max_epoch(), 1_040_383 + 65_536);
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    pub fn spare_epochs(mut self) -> Self {
+        self.has_spare_epochs = true;
+        self
+    }
+}
+
+/// # Terms of your own
+impl NodeBuilder {
+    /// Lets the node grant only under an authority lease, its *term*, which [`Node::extend_term`]
+    /// prolongs. It starts without one.
+    pub fn with_term(mut self) -> Self {
+        self.has_term = true;
+        self
+    }
+
+    /// Lets each shard grant only during a term of its own, which [`Node::extend_shard_term`]
+    /// prolongs: for a node on which each shard has its own leader lease. Otherwise like
+    /// [`with_term`](Self::with_term). With both, a shard needs both.
+    pub fn with_shard_terms(mut self) -> Self {
+        self.has_shard_terms = true;
+        self
     }
 }

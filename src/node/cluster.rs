@@ -277,6 +277,7 @@ pub enum Status {
     Stopped(ClusterError),
 }
 
+/// # Joining, locking and leaving
 impl Cluster {
     /// Founds a cluster in an empty store, so that members whose nodes have that name can
     /// [join](ClusterBuilder::join). The command `tenure cluster found` does the same.
@@ -343,20 +344,39 @@ impl Cluster {
         &self.0.node
     }
 
-    /// The address that this member has announced.
-    #[must_use]
-    pub fn address(&self) -> &str {
-        &self.shared().address
+    /// Hands all shards with their leases to the other members, and stops this one.
+    ///
+    /// Once its shards have gone, its waits and campaigns fail with `Closed`, and so do later ones.
+    ///
+    /// If another member has just died, this waits for that failover. Before the answer, the member
+    /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
+    /// further term at most. It carries later ones until the last handle is dropped.
+    ///
+    /// The last member closes its shards. With a [journal](self#the-journal), it stores all their
+    /// locks first, and a new member serves them at once. Without one, their leases end. A new
+    /// member then waits for a term, unless they had no lock and no lock-delay. The same wait
+    /// follows a member with [`Hooks`] or [`wait_for_term`](ClusterBuilder::wait_for_term).
+    ///
+    /// # Errors
+    ///
+    /// - [`ClusterError::TimedOut`] after the [`leave_timeout`](ClusterBuilder::leave_timeout),
+    ///   10 s by default. The member goes on leaving until it is dropped, which is like a crash.
+    /// - [`ClusterError::TermLost`] if its session has ended first. It has stopped then too.
+    pub fn leave(&self) -> Pending<()> {
+        let left = self.submit(|state, reply| state.leave_replies.push(reply));
+        // The member's own threads may all be waiting for the store.
+        let timeout = self.shared().leave_timeout;
+        let (reply, pending) = channel();
+        let body = Box::new(move || reply.send(left.wait_timeout(timeout)));
+        match threads::spawn("tenure-leave", body) {
+            Ok(()) => pending,
+            Err(error) => Pending::ready(Err(error)),
+        }
     }
+}
 
-    /// The member's [listener](ClusterBuilder::listen), for its addresses and its peers. Leave the
-    /// choice of those to the cluster.
-    #[cfg(feature = "network")]
-    #[must_use]
-    pub fn listener(&self) -> Option<&super::network::Listener> {
-        Some(&self.shared().direct.as_ref()?.listener)
-    }
-
+/// # Health
+impl Cluster {
     /// Whether the member has a term, or why it has stopped.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -366,6 +386,48 @@ impl Cluster {
             None if has_term => Status::Joined,
             None => Status::Rejoining,
         }
+    }
+
+    /// Says why the member can't serve its callers within `limit`. It asks no store. Use it for a
+    /// readiness check or an alert: a restart does not make the store faster.
+    ///
+    /// # Errors
+    ///
+    /// - The reason why the member has [stopped](Status::Stopped).
+    /// - [`ClusterError::NoTerm`] while it is [rejoining](Status::Rejoining).
+    /// - [`ClusterError::Unreachable`] while callers don't reach its listener, and
+    ///   `ClusterError::Network` while they would refuse its certificate.
+    /// - [`ClusterError::NotServing`] until it serves its first shard, or the other members serve
+    ///   all and it is due none.
+    /// - [`ClusterError::SlowCommits`] if an append of its journal, or a caller's wait for one, has
+    ///   been under way for longer than `limit`. An append that has taken longer counts until the
+    ///   next one ends, or for as long again as it took.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::cluster::{Cluster, Memory};
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges);
+    /// let member = Cluster::builder(node, Memory::new(), "a").join().wait()?;
+    /// member.served().wait()?;
+    /// member.check_within(Duration::from_secs(5))?;
+    /// member.leave().wait()?;
+    /// assert!(member.check_within(Duration::from_secs(5)).is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn check_within(&self, limit: Duration) -> Result<(), ClusterError> {
+        match self.status() {
+            Status::Stopped(reason) => return Err(reason),
+            Status::Rejoining => return Err(ClusterError::NoTerm),
+            Status::Joined => {}
+        }
+        self.shared().check_serving()?;
+        let delay = self.shared().commit_delay();
+        if delay > limit {
+            return Err(ClusterError::SlowCommits { delay });
+        }
+        Ok(())
     }
 
     /// Warns if any shard of the cluster is running out of epochs. It asks no store.
@@ -386,47 +448,10 @@ impl Cluster {
     pub fn last_error(&self) -> Option<Arc<StoreError>> {
         self.shared().state.lock().last_error.clone()
     }
+}
 
-    /// The members and shards, as this member last read them. Without a term it names itself for no
-    /// shard.
-    #[must_use]
-    pub fn routes(&self) -> Routes {
-        self.shared().own_routes()
-    }
-
-    /// The key's shard and its owner's address.
-    ///
-    /// After a `NotServed` error, prefer [`serving`](Self::serving), which waits until a member
-    /// serves the key.
-    ///
-    /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the
-    /// slot.
-    pub fn owner_of(&self, key: impl ToKey) -> Option<Route> {
-        self.routes().find(self.node().span_of(key)?)
-    }
-
-    /// Waits until the [version](Routes::version) of this member's routes is above `version`. It
-    /// adds no call of the store.
-    pub fn changed(&self, version: u64) -> Pending<()> {
-        let mut state = self.shared().state.lock();
-        if let Some(reason) = &state.stopped {
-            return Pending::ready(Err(reason.clone()));
-        }
-        // Under the lock: the worker stores new routes first, and then checks for watchers.
-        if self.shared().routes.load().version() > version {
-            return Pending::ready(Ok(()));
-        }
-        // Callers that time out again and again must not fill the list.
-        if state.watchers.len() == state.watchers.capacity() {
-            state
-                .watchers
-                .retain(|watcher| !watcher.reply.is_abandoned());
-        }
-        let (reply, pending) = channel();
-        state.watchers.push(Watcher { version, reply });
-        pending
-    }
-
+/// # Routes
+impl Cluster {
     /// Waits until every shard is served, and no shard is moving. It reads the store at least once.
     ///
     /// A member that has just died counts as serving until its session has ended.
@@ -470,6 +495,63 @@ impl Cluster {
         }
     }
 
+    /// The key's shard and its owner's address.
+    ///
+    /// After a `NotServed` error, prefer [`serving`](Self::serving), which waits until a member
+    /// serves the key.
+    ///
+    /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the
+    /// slot.
+    pub fn owner_of(&self, key: impl ToKey) -> Option<Route> {
+        self.routes().find(self.node().span_of(key)?)
+    }
+
+    /// The members and shards, as this member last read them. Without a term it names itself for no
+    /// shard.
+    #[must_use]
+    pub fn routes(&self) -> Routes {
+        self.shared().own_routes()
+    }
+
+    /// Waits until the [version](Routes::version) of this member's routes is above `version`. It
+    /// adds no call of the store.
+    pub fn changed(&self, version: u64) -> Pending<()> {
+        let mut state = self.shared().state.lock();
+        if let Some(reason) = &state.stopped {
+            return Pending::ready(Err(reason.clone()));
+        }
+        // Under the lock: the worker stores new routes first, and then checks for watchers.
+        if self.shared().routes.load().version() > version {
+            return Pending::ready(Ok(()));
+        }
+        // Callers that time out again and again must not fill the list.
+        if state.watchers.len() == state.watchers.capacity() {
+            state
+                .watchers
+                .retain(|watcher| !watcher.reply.is_abandoned());
+        }
+        let (reply, pending) = channel();
+        state.watchers.push(Watcher { version, reply });
+        pending
+    }
+
+    /// The address that this member has announced.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.shared().address
+    }
+
+    /// The member's [listener](ClusterBuilder::listen), for its addresses and its peers. Leave the
+    /// choice of those to the cluster.
+    #[cfg(feature = "network")]
+    #[must_use]
+    pub fn listener(&self) -> Option<&super::network::Listener> {
+        Some(&self.shared().direct.as_ref()?.listener)
+    }
+}
+
+/// # Placing shards
+impl Cluster {
     /// Moves a shard with its leases to the member at that address. The answer comes when it is
     /// served there.
     ///
@@ -554,37 +636,9 @@ impl Cluster {
     pub fn rebalance(&self) -> Pending<()> {
         self.request(Goal::Rebalanced)
     }
+}
 
-    /// Hands all shards with their leases to the other members, and stops this one.
-    ///
-    /// Once its shards have gone, its waits and campaigns fail with `Closed`, and so do later ones.
-    ///
-    /// If another member has just died, this waits for that failover. Before the answer, the member
-    /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
-    /// further term at most. It carries later ones until the last handle is dropped.
-    ///
-    /// The last member closes its shards. With a [journal](self#the-journal), it stores all their
-    /// locks first, and a new member serves them at once. Without one, their leases end. A new
-    /// member then waits for a term, unless they had no lock and no lock-delay. The same wait
-    /// follows a member with [`Hooks`] or [`wait_for_term`](ClusterBuilder::wait_for_term).
-    ///
-    /// # Errors
-    ///
-    /// - [`ClusterError::TimedOut`] after the [`leave_timeout`](ClusterBuilder::leave_timeout),
-    ///   10 s by default. The member goes on leaving until it is dropped, which is like a crash.
-    /// - [`ClusterError::TermLost`] if its session has ended first. It has stopped then too.
-    pub fn leave(&self) -> Pending<()> {
-        let left = self.submit(|state, reply| state.leave_replies.push(reply));
-        // The member's own threads may all be waiting for the store.
-        let timeout = self.shared().leave_timeout;
-        let (reply, pending) = channel();
-        let body = Box::new(move || reply.send(left.wait_timeout(timeout)));
-        match threads::spawn("tenure-leave", body) {
-            Ok(()) => pending,
-            Err(error) => Pending::ready(Err(error)),
-        }
-    }
-
+impl Cluster {
     fn reshape(&self, goal: Option<Goal>) -> Pending<()> {
         match goal {
             Some(goal) => self.request(goal),

@@ -100,6 +100,7 @@ impl Drop for Handle {
     }
 }
 
+/// # Joining, locking and stopping
 impl Group {
     /// Lets the members of a new group begin. Call it once, on the directory of one member, as you
     /// would create a database. That member may be running already.
@@ -146,46 +147,6 @@ impl Group {
         &self.0.node
     }
 
-    /// The address that it was given, with the chosen port in place of 0.
-    #[must_use]
-    pub fn address(&self) -> &str {
-        self.listener().address()
-    }
-
-    /// The member's listener, for its addresses and its peers. Leave the choice of those to the
-    /// group.
-    #[must_use]
-    pub fn listener(&self) -> &Listener {
-        &self.shared().listener
-    }
-
-    /// The leader and the members, as this member sees them. It asks no other one.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        self.shared().status()
-    }
-
-    /// Says why the member is not ready: call it from a readiness check. Before you restart the
-    /// next member, wait until it passes.
-    ///
-    /// It asks no other member. It waits while this one makes a snapshot, or takes the locks over.
-    ///
-    /// # Errors
-    ///
-    /// - [`GroupError::NoLeader`], [`GroupError::CatchingUp`] or [`GroupError::Waiting`].
-    /// - [`GroupError::DiskFull`]. Its locks can still be renewed and released.
-    /// - [`GroupError::Log`] with the errors of [`LogReplica::check`](super::LogReplica::check).
-    /// - The reason for which it has [stopped](Self::stopped).
-    pub fn check(&self) -> Result<(), GroupError> {
-        self.shared().check()
-    }
-
-    /// The calls that change the members of this group.
-    #[must_use]
-    pub fn admin(&self) -> Admin {
-        Admin::of(self.shared())
-    }
-
     /// Waits until the member has stopped. It stops by itself only if its disk fails. Then let the
     /// process exit, so that its supervisor starts it again.
     ///
@@ -216,6 +177,49 @@ impl Group {
             drop(member);
             stopped
         })
+    }
+}
+
+/// # Health and members
+impl Group {
+    /// Says why the member is not ready: call it from a readiness check. Before you restart the
+    /// next member, wait until it passes.
+    ///
+    /// It asks no other member. It waits while this one makes a snapshot, or takes the locks over.
+    ///
+    /// # Errors
+    ///
+    /// - [`GroupError::NoLeader`], [`GroupError::CatchingUp`] or [`GroupError::Waiting`].
+    /// - [`GroupError::DiskFull`]. Its locks can still be renewed and released.
+    /// - [`GroupError::Log`] with the errors of [`LogReplica::check`](super::LogReplica::check).
+    /// - The reason for which it has [stopped](Self::stopped).
+    pub fn check(&self) -> Result<(), GroupError> {
+        self.shared().check()
+    }
+
+    /// The leader and the members, as this member sees them. It asks no other one.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.shared().status()
+    }
+
+    /// The calls that change the members of this group.
+    #[must_use]
+    pub fn admin(&self) -> Admin {
+        Admin::of(self.shared())
+    }
+
+    /// The address that it was given, with the chosen port in place of 0.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        self.listener().address()
+    }
+
+    /// The member's listener, for its addresses and its peers. Leave the choice of those to the
+    /// group.
+    #[must_use]
+    pub fn listener(&self) -> &Listener {
+        &self.shared().listener
     }
 }
 

@@ -74,6 +74,7 @@ use crate::types::{HolderId, SharedSort, SlabMap};
 /// The timeout on a node without a transport.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// # Inspecting locks
 impl Node {
     /// Returns a handle that lists and ends the locks of all nodes.
     ///
@@ -174,69 +175,8 @@ pub(super) fn receive(
 #[must_use = "an inspector does nothing by itself"]
 pub struct Inspector(Scope);
 
+/// # Lists
 impl Inspector {
-    /// Sets how long a call waits for the shards, on the node's clock. Default: the call timeout of
-    /// [`Node::forward_with`], or else 10 s.
-    ///
-    /// All nodes are asked at once, so silent ones cost one timeout together.
-    /// [`waits`](Self::waits) and [`deadlocks`](Self::deadlocks) then ask those that have answered
-    /// a second question, with a timeout of its own.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.0.timeout = timeout;
-        self
-    }
-
-    /// Asks only for this span. Set it if your shards leave a part of the key space out, since no
-    /// node answers for that part.
-    pub fn within(mut self, span: impl Into<Span>) -> Self {
-        let span = span.into().within(&self.0.node.routing.whole());
-        self.0.spans = self.0.spans.within(&SpanSet::of(span));
-        self
-    }
-
-    /// Leaves out these spans. Pass those that have [not answered](Page::unanswered) for one page,
-    /// so that the next pages don't wait for them again.
-    pub fn except(mut self, spans: impl IntoIterator<Item = Span>) -> Self {
-        let spans = SpanSet::of(self.of_cluster(spans));
-        self.0.spans = self.0.spans.without(&spans);
-        self
-    }
-
-    /// Names shards at which to look for nodes. Without a [`Cluster`](super::cluster::Cluster) or a
-    /// log, a call has to guess where the shards of a silent node end, and may miss a node between
-    /// them.
-    ///
-    /// Within 5 s, those guesses try each of 1,024 slots. Among more slots, or under
-    /// [`Routing::Ranges`], a small shard between silent ones may be reported as unanswered too.
-    pub fn with_shards(mut self, shards: impl IntoIterator<Item = Span>) -> Self {
-        let shards = self.of_cluster(shards);
-        self.0.shards.extend(shards);
-        self
-    }
-
-    /// The parts of the spans that this cluster has.
-    fn of_cluster(&self, spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
-        let whole = self.0.node.routing.whole();
-        spans
-            .into_iter()
-            .filter_map(|span| span.within(&whole))
-            .collect()
-    }
-
-    fn inquire<T, F>(&self, ask: impl FnOnce(Scope) -> F) -> Inquiry<T>
-    where
-        F: Future<Output = T> + Send + 'static,
-    {
-        let scope = Scope {
-            is_overdue: Arc::default(),
-            ..self.0.clone()
-        };
-        Inquiry {
-            call: Box::pin(ask(scope.clone())),
-            scope,
-        }
-    }
-
     /// Lists a page of the locks that are held or waited for, and of the keys that are
     /// [blocked](Page::blocked).
     ///
@@ -347,7 +287,10 @@ impl Inspector {
     pub fn clients(&self) -> Inquiry<Page<Client>> {
         self.inquire(|scope| find_clients(scope, Whom::Active))
     }
+}
 
+/// # Ending locks
+impl Inspector {
     /// Ends the transaction, session or lease with that [id](Lock::holder) on all shards, like
     /// PostgreSQL's `pg_terminate_backend`.
     ///
@@ -445,6 +388,71 @@ impl Inspector {
     pub fn force_end_client(&self, client: impl Into<ClientName>) -> Inquiry<EndedClient> {
         let client = client.into();
         self.inquire(|scope| end_client(scope, client, IfPrepared::End))
+    }
+}
+
+/// # Which shards it asks, and for how long
+impl Inspector {
+    /// Sets how long a call waits for the shards, on the node's clock. Default: the call timeout of
+    /// [`Node::forward_with`], or else 10 s.
+    ///
+    /// All nodes are asked at once, so silent ones cost one timeout together.
+    /// [`waits`](Self::waits) and [`deadlocks`](Self::deadlocks) then ask those that have answered
+    /// a second question, with a timeout of its own.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.0.timeout = timeout;
+        self
+    }
+
+    /// Asks only for this span. Set it if your shards leave a part of the key space out, since no
+    /// node answers for that part.
+    pub fn within(mut self, span: impl Into<Span>) -> Self {
+        let span = span.into().within(&self.0.node.routing.whole());
+        self.0.spans = self.0.spans.within(&SpanSet::of(span));
+        self
+    }
+
+    /// Leaves out these spans. Pass those that have [not answered](Page::unanswered) for one page,
+    /// so that the next pages don't wait for them again.
+    pub fn except(mut self, spans: impl IntoIterator<Item = Span>) -> Self {
+        let spans = SpanSet::of(self.of_cluster(spans));
+        self.0.spans = self.0.spans.without(&spans);
+        self
+    }
+
+    /// Names shards at which to look for nodes. Without a [`Cluster`](super::cluster::Cluster) or a
+    /// log, a call has to guess where the shards of a silent node end, and may miss a node between
+    /// them.
+    ///
+    /// Within 5 s, those guesses try each of 1,024 slots. Among more slots, or under
+    /// [`Routing::Ranges`], a small shard between silent ones may be reported as unanswered too.
+    pub fn with_shards(mut self, shards: impl IntoIterator<Item = Span>) -> Self {
+        let shards = self.of_cluster(shards);
+        self.0.shards.extend(shards);
+        self
+    }
+
+    /// The parts of the spans that this cluster has.
+    fn of_cluster(&self, spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
+        let whole = self.0.node.routing.whole();
+        spans
+            .into_iter()
+            .filter_map(|span| span.within(&whole))
+            .collect()
+    }
+
+    fn inquire<T, F>(&self, ask: impl FnOnce(Scope) -> F) -> Inquiry<T>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        let scope = Scope {
+            is_overdue: Arc::default(),
+            ..self.0.clone()
+        };
+        Inquiry {
+            call: Box::pin(ask(scope.clone())),
+            scope,
+        }
     }
 }
 

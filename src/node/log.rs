@@ -217,6 +217,7 @@ use super::{Node, ShardError, Span};
 #[derive(Clone)]
 pub struct LogReplica(Arc<Shared>);
 
+/// # Creating a replica
 impl LogReplica {
     /// Creates the node's replica of the log with that id, which
     /// [begins with](LogBuilder::shards) one shard.
@@ -232,7 +233,10 @@ impl LogReplica {
     pub fn builder(node: &Node, log: u64) -> LogBuilder {
         LogBuilder::new(node, log)
     }
+}
 
+/// # Driving it
+impl LogReplica {
     /// Says that this node should lead the log. `name` is your number for the node, which
     /// [`leader`](Self::leader) then returns on all replicas.
     ///
@@ -322,72 +326,14 @@ impl LogReplica {
     }
 }
 
-/// # Changing shards
-///
-/// Call these on the leader, which makes one change after the other. A crash leaves each either
-/// made or not made, and no shard frozen. So after an error, retry the call on the leader: one
-/// that was made already succeeds.
-///
-/// They fail with [`NotLeader`](LogError::NotLeader), with the errors of [`check`](Self::check),
-/// and with [`NoSuchShard`](LogError::NoSuchShard), [`OtherLog`](LogError::OtherLog) or
-/// [`Shard`](LogError::Shard) for a span that does not fit.
-impl LogReplica {
-    /// Splits a shard into these two parts. Its leases, guards and waiters continue, and no call is
-    /// refused meanwhile.
-    pub fn split(&self, left: impl Into<Span>, right: impl Into<Span>) -> Change {
-        self.request(Request::Split(left.into(), right.into()))
-    }
-
-    /// Merges two adjacent shards of this log, in the same way.
-    pub fn merge(&self, left: impl Into<Span>, right: impl Into<Span>) -> Change {
-        self.request(Request::Merge(left.into(), right.into()))
-    }
-
-    /// Moves a shard, or a part of one, to the log with that id, with all its locks. The result
-    /// resolves when that log has it.
-    ///
-    /// The two logs need no node in common: they talk by [proposals](Proposal::log). The span is
-    /// served until the target's leader has answered. Then it is frozen, for about three commits
-    /// and two more for each further 500 KiB of locks. Its locks do not age on their way. Once it
-    /// has left, each leader of this log goes on with the move.
-    pub fn move_to(&self, span: impl Into<Span>, log: u64) -> Change {
-        self.request(Request::Move {
-            span: span.into(),
-            to: log,
-        })
-    }
-
-    /// Prepares a planned change of the leader, which keeps the locks that no caller has waited
-    /// for, too. Await the result, and then transfer the lead of your log.
-    ///
-    /// It freezes all shards, and commits their changes. A replica that [stands by](Self::elected)
-    /// takes over at once. If none does in [time](LogBuilder::patience), the shards thaw. A
-    /// shard that arrives from another log meanwhile is not frozen, and keeps its durable locks.
-    pub fn hand_over(&self) -> Change {
-        self.request(Request::HandOver)
-    }
-
-    /// Waits until this replica leads, all its shards are open, and all earlier changes are made or
-    /// have failed. It does not wait for the arrival of a span that has left.
-    pub fn ready(&self) -> Change {
-        self.request(Request::Ready)
-    }
-
-    fn request(&self, request: Request) -> Change {
-        let (change, reply) = Change::new(&self.0.setup.node);
-        self.0.change(|replica, _| replica.request(request, reply));
-        change
-    }
-}
-
 /// # Queries
 ///
 /// They tell what this replica has applied, and wait for an `apply` that is under way.
 impl LogReplica {
-    /// Returns the index of the last entry, or 0.
+    /// Returns `true` if this replica leads, as far as it knows.
     #[must_use]
-    pub fn applied(&self) -> u64 {
-        self.0.with(|replica, _| replica.state.applied)
+    pub fn is_leader(&self) -> bool {
+        self.0.with(|replica, _| replica.is_leader())
     }
 
     /// Returns the name that the last leader has passed to [`elected`](Self::elected).
@@ -399,28 +345,6 @@ impl LogReplica {
         let setup = &self.0.setup;
         setup.node.logs.note_caller(setup.id);
         self.0.with(|replica, _| replica.state.leader)
-    }
-
-    /// Returns `true` if this replica leads, as far as it knows.
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.0.with(|replica, _| replica.is_leader())
-    }
-
-    /// Returns the spans of the log's shards, in their order.
-    #[must_use]
-    pub fn shards(&self) -> Vec<Span> {
-        self.0
-            .with(|replica, setup| replica.state.shards.spans_in(&setup.whole()))
-    }
-
-    /// Returns `true` if the log has no shard, and all that have left it have arrived. You can
-    /// delete it then, unless you have begun a move to it.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.with(|replica, _| {
-            replica.state.shards.iter().next().is_none() && replica.state.departures.is_empty()
-        })
     }
 
     /// Says why the replica can't do its work. Call it from a health check, or when callers get
@@ -468,6 +392,86 @@ impl LogReplica {
                 replica.check_commits(setup, limit).and(checked)
             }
             failed => failed,
+        })
+    }
+
+    /// Returns the index of the last entry, or 0.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.0.with(|replica, _| replica.state.applied)
+    }
+
+    /// Returns the spans of the log's shards, in their order.
+    #[must_use]
+    pub fn shards(&self) -> Vec<Span> {
+        self.0
+            .with(|replica, setup| replica.state.shards.spans_in(&setup.whole()))
+    }
+
+    /// Returns `true` if the log has no shard, and all that have left it have arrived. You can
+    /// delete it then, unless you have begun a move to it.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.with(|replica, _| {
+            replica.state.shards.iter().next().is_none() && replica.state.departures.is_empty()
+        })
+    }
+}
+
+/// # Changing shards
+///
+/// Call these on the leader, which makes one change after the other. A crash leaves each either
+/// made or not made, and no shard frozen. So after an error, retry the call on the leader: one
+/// that was made already succeeds.
+///
+/// They fail with [`NotLeader`](LogError::NotLeader), with the errors of [`check`](Self::check),
+/// and with [`NoSuchShard`](LogError::NoSuchShard), [`OtherLog`](LogError::OtherLog) or
+/// [`Shard`](LogError::Shard) for a span that does not fit.
+impl LogReplica {
+    /// Waits until this replica leads, all its shards are open, and all earlier changes are made or
+    /// have failed. It does not wait for the arrival of a span that has left.
+    pub fn ready(&self) -> Change {
+        self.request(Request::Ready)
+    }
+
+    fn request(&self, request: Request) -> Change {
+        let (change, reply) = Change::new(&self.0.setup.node);
+        self.0.change(|replica, _| replica.request(request, reply));
+        change
+    }
+
+    /// Prepares a planned change of the leader, which keeps the locks that no caller has waited
+    /// for, too. Await the result, and then transfer the lead of your log.
+    ///
+    /// It freezes all shards, and commits their changes. A replica that [stands by](Self::elected)
+    /// takes over at once. If none does in [time](LogBuilder::patience), the shards thaw. A
+    /// shard that arrives from another log meanwhile is not frozen, and keeps its durable locks.
+    pub fn hand_over(&self) -> Change {
+        self.request(Request::HandOver)
+    }
+
+    /// Splits a shard into these two parts. Its leases, guards and waiters continue, and no call is
+    /// refused meanwhile.
+    pub fn split(&self, left: impl Into<Span>, right: impl Into<Span>) -> Change {
+        self.request(Request::Split(left.into(), right.into()))
+    }
+
+    /// Merges two adjacent shards of this log, in the same way.
+    pub fn merge(&self, left: impl Into<Span>, right: impl Into<Span>) -> Change {
+        self.request(Request::Merge(left.into(), right.into()))
+    }
+
+    /// Moves a shard, or a part of one, to the log with that id, with all its locks. The result
+    /// resolves when that log has it.
+    ///
+    /// The two logs need no node in common: they talk by [proposals](Proposal::log). The span is
+    /// served until the target's leader has answered. Then it is frozen, for about three commits
+    /// and two more for each further 500 KiB of locks. Its locks do not age on their way. Once it
+    /// has left, each leader of this log goes on with the move.
+    pub fn move_to(&self, span: impl Into<Span>, log: u64) -> Change {
+        self.request(Request::Move {
+            span: span.into(),
+            to: log,
         })
     }
 }

@@ -140,80 +140,11 @@ use super::{Node, NodeBuilder};
 #[must_use = "options do nothing until `listen` or `connect`"]
 pub struct Network(NetworkOptions);
 
+/// # Connecting and listening
 impl Network {
     /// The default options, with that security. All nodes and clients need the same kind.
     pub fn new(security: Security) -> Self {
         Self(NetworkOptions::new(security))
-    }
-
-    /// Makes a listener bind this address, such as `0.0.0.0:7000`, while others still call it by
-    /// the one that it was given. That is for a container, or a node behind NAT.
-    pub fn bind(mut self, address: SocketAddr) -> Self {
-        self.0.bind = Some(address);
-        self
-    }
-
-    /// Sets the *call timeout*: how long a call waits for an answer before it fails with
-    /// `Unanswered`. It does not limit a wait for a lock.
-    ///
-    /// Default: two terms on a member of a cluster, and 10 s on another listener. A client takes
-    /// that of the first node that it reaches, so that its calls outlast a failover.
-    pub fn patience(mut self, timeout: Duration) -> Self {
-        self.0.call_timeout = Some(timeout);
-        self
-    }
-
-    /// Sets how long [`connect`](Self::connect) keeps trying. Default: 10 s.
-    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.0.connect_timeout = timeout;
-        self
-    }
-
-    /// Sets how many connections a listener keeps. It refuses further ones at once. Default: half
-    /// of the files that the process may open, and 10,000 at most.
-    ///
-    /// Each client and each other node takes one, and each member of a cluster a further one for
-    /// its heartbeats.
-    /// A connection counts once it has passed the check
-    /// of its [`Security`].
-    pub fn max_connections(mut self, connections: usize) -> Self {
-        self.0.max_connections = Some(connections);
-        self
-    }
-
-    /// Sets the number of threads, from 1 to 1,024. Default: one for a client, and one for each CPU
-    /// for a listener, up to four.
-    pub fn threads(mut self, threads: usize) -> Self {
-        self.0.threads = Some(threads);
-        self
-    }
-
-    /// Serves the node's shards at `address`, such as `10.0.0.1:7000`, until the listener is
-    /// dropped. With the port 0, the system chooses one.
-    ///
-    /// `peers` are the addresses of the other listeners, and may include this one. Clients learn
-    /// them from here. The node's own calls go to them too: this replaces its
-    /// [`forward_with`](Node::forward_with). It does not wait for any peer.
-    ///
-    /// # Errors
-    ///
-    /// - [`NetworkError::Exposed`] if the address is beyond loopback, under [`Security::none`].
-    /// - [`NetworkError::Certificate`] if peers would refuse this listener's certificate.
-    /// - [`NetworkError::BadAddress`], [`NetworkError::BadOption`], [`NetworkError::Bind`] or
-    ///   [`NetworkError::Thread`].
-    pub fn listen(
-        &self,
-        node: &Node,
-        address: impl AsRef<str>,
-        peers: impl IntoIterator<Item = impl AsRef<str>>,
-    ) -> Result<Listener, NetworkError> {
-        let peers = address::check_all(peers)?;
-        let bound = self.bind_socket(address.as_ref())?;
-        let listener = self.serve(node, bound, options::CALL_TIMEOUT)?;
-        listener.open(None);
-        listener.announce(peers);
-        listener.carry_calls();
-        Ok(listener)
     }
 
     /// Builds a [coordinating](NodeBuilder::coordinating) node, and connects it to a cluster. The
@@ -278,5 +209,78 @@ impl Network {
     ) -> Result<Listener, NetworkError> {
         let call_timeout = self.0.call_timeout.unwrap_or(default_call_timeout);
         Listener::start(&self.0, node, bound, call_timeout)
+    }
+
+    /// Serves the node's shards at `address`, such as `10.0.0.1:7000`, until the listener is
+    /// dropped. With the port 0, the system chooses one.
+    ///
+    /// `peers` are the addresses of the other listeners, and may include this one. Clients learn
+    /// them from here. The node's own calls go to them too: this replaces its
+    /// [`forward_with`](Node::forward_with). It does not wait for any peer.
+    ///
+    /// # Errors
+    ///
+    /// - [`NetworkError::Exposed`] if the address is beyond loopback, under [`Security::none`].
+    /// - [`NetworkError::Certificate`] if peers would refuse this listener's certificate.
+    /// - [`NetworkError::BadAddress`], [`NetworkError::BadOption`], [`NetworkError::Bind`] or
+    ///   [`NetworkError::Thread`].
+    pub fn listen(
+        &self,
+        node: &Node,
+        address: impl AsRef<str>,
+        peers: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Listener, NetworkError> {
+        let peers = address::check_all(peers)?;
+        let bound = self.bind_socket(address.as_ref())?;
+        let listener = self.serve(node, bound, options::CALL_TIMEOUT)?;
+        listener.open(None);
+        listener.announce(peers);
+        listener.carry_calls();
+        Ok(listener)
+    }
+
+    /// Makes a listener bind this address, such as `0.0.0.0:7000`, while others still call it by
+    /// the one that it was given. That is for a container, or a node behind NAT.
+    pub fn bind(mut self, address: SocketAddr) -> Self {
+        self.0.bind = Some(address);
+        self
+    }
+}
+
+/// # Times and limits
+impl Network {
+    /// Sets the *call timeout*: how long a call waits for an answer before it fails with
+    /// `Unanswered`. It does not limit a wait for a lock.
+    ///
+    /// Default: two terms on a member of a cluster, and 10 s on another listener. A client takes
+    /// that of the first node that it reaches, so that its calls outlast a failover.
+    pub fn patience(mut self, timeout: Duration) -> Self {
+        self.0.call_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets how long [`connect`](Self::connect) keeps trying. Default: 10 s.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.0.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets how many connections a listener keeps. It refuses further ones at once. Default: half
+    /// of the files that the process may open, and 10,000 at most.
+    ///
+    /// Each client and each other node takes one, and each member of a cluster a further one for
+    /// its heartbeats.
+    /// A connection counts once it has passed the check
+    /// of its [`Security`].
+    pub fn max_connections(mut self, connections: usize) -> Self {
+        self.0.max_connections = Some(connections);
+        self
+    }
+
+    /// Sets the number of threads, from 1 to 1,024. Default: one for a client, and one for each CPU
+    /// for a listener, up to four.
+    pub fn threads(mut self, threads: usize) -> Self {
+        self.0.threads = Some(threads);
+        self
     }
 }

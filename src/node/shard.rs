@@ -119,114 +119,10 @@ impl<'n> Shard<'n> {
             .at(key, bytes, |position| self.span.has(position))
             == Some(true)
     }
+}
 
-    /// Returns the space of that name, like [`LockManager::space`](crate::LockManager::space).
-    ///
-    /// Under [`Routing::Caller`] it is a space of this slot. Under [`Routing::Ranges`] it is the
-    /// node's: each position is in the shard of its bytes.
-    #[must_use]
-    pub fn space(&self, name: impl ToKey) -> Space {
-        match self.node.routing {
-            Routing::Ranges => self.node.space(name),
-            _ => self.node.space(self.key(name)),
-        }
-    }
-
-    /// Returns the span of the handle.
-    #[must_use]
-    pub fn span(&self) -> &Span {
-        &self.span
-    }
-
-    /// Returns the shard in which the span begins, if it is or was on this node.
-    #[must_use]
-    pub fn info(&self) -> Option<ShardInfo> {
-        self.node.routing.check(&self.span).ok()?;
-        self.node.info_at(self.span.start())
-    }
-
-    /// Counts the leases and the waiters in the span.
-    ///
-    /// Reads the node's whole table, unless it has an [index](super::NodeBuilder::index_shards).
-    /// [`Node::shard_stats`] does that once for all shards.
-    #[must_use]
-    pub fn stats(&self) -> ShardStats {
-        if self.node.routing.check(&self.span).is_err() {
-            return ShardStats::default();
-        }
-        let counts = self.node.handler().counts(std::slice::from_ref(&self.span));
-        counts
-            .first()
-            .map_or_else(ShardStats::default, |&counts| counts.into())
-    }
-
-    /// Returns the key as the node stores it.
-    ///
-    /// Under [`Routing::Caller`] it includes the slot. Pass it to the node, or to a transaction, a
-    /// session or an `acquire_all` that spans several shards. Under [`Routing::Ranges`], pass the
-    /// name itself instead.
-    #[must_use]
-    pub fn key(&self, key: impl ToKey) -> Key {
-        self.node.key(self.inside(key))
-    }
-
-    /// Waits for several keys of the span, like
-    /// [`LockManager::acquire_all`](crate::LockManager::acquire_all).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn acquire_all<K: ToKey>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> AcquireAll<'n> {
-        let keys = keys.into_iter().map(|key| self.inside(key));
-        self.node.acquire_all(keys, owner, ttl)
-    }
-
-    /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It
-    /// may lock keys of all shards of the node. Under [`Routing::Caller`], its names are those of
-    /// this slot.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'n> {
-        self.node.transaction(owner, ttl).in_slot(self.slot())
-    }
-
-    /// Opens a session, like [`LockManager::session`](crate::LockManager::session). It may hold
-    /// keys of all shards of the node. Under [`Routing::Caller`], its names are those of this slot.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub fn session(
-        &self,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> Result<Session<'n>, AcquireError> {
-        Ok(self.node.session(owner, ttl)?.in_slot(self.slot()))
-    }
-
-    /// Waits until the node serves `key`, like [`Node::served`].
-    pub fn served(&self, key: impl ToKey) -> Served {
-        self.node.served(self.inside(key))
-    }
-
-    /// Acquires a lease if the key is free, like [`Node::try_acquire`].
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn try_acquire(
-        &self,
-        key: impl ToKey,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> Result<Lease<'n>, AcquireError> {
-        let (raw, gate) = self.route(&key);
-        self.node
-            .acquire_through(Some(gate), raw, key, owner.into(), ttl)
-    }
-
+/// # Taking locks
+impl<'n> Shard<'n> {
     /// Waits for a lease, in any mode and with any option, like
     /// [`LockManager::acquire`](crate::LockManager::acquire).
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -261,6 +157,73 @@ impl<'n> Shard<'n> {
         }
     }
 
+    /// Acquires a lease if the key is free, like [`Node::try_acquire`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn try_acquire(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'n>, AcquireError> {
+        let (raw, gate) = self.route(&key);
+        self.node
+            .acquire_through(Some(gate), raw, key, owner.into(), ttl)
+    }
+
+    /// Waits for several keys of the span, like
+    /// [`LockManager::acquire_all`](crate::LockManager::acquire_all).
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn acquire_all<K: ToKey>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> AcquireAll<'n> {
+        let keys = keys.into_iter().map(|key| self.inside(key));
+        self.node.acquire_all(keys, owner, ttl)
+    }
+
+    /// Opens a session, like [`LockManager::session`](crate::LockManager::session). It may hold
+    /// keys of all shards of the node. Under [`Routing::Caller`], its names are those of this slot.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn session(
+        &self,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Session<'n>, AcquireError> {
+        Ok(self.node.session(owner, ttl)?.in_slot(self.slot()))
+    }
+
+    /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It
+    /// may lock keys of all shards of the node. Under [`Routing::Caller`], its names are those of
+    /// this slot.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'n> {
+        self.node.transaction(owner, ttl).in_slot(self.slot())
+    }
+
+    /// Returns the space of that name, like [`LockManager::space`](crate::LockManager::space).
+    ///
+    /// Under [`Routing::Caller`] it is a space of this slot. Under [`Routing::Ranges`] it is the
+    /// node's: each position is in the shard of its bytes.
+    #[must_use]
+    pub fn space(&self, name: impl ToKey) -> Space {
+        match self.node.routing {
+            Routing::Ranges => self.node.space(name),
+            _ => self.node.space(self.key(name)),
+        }
+    }
+}
+
+/// # Calls by key and token
+impl Shard<'_> {
     /// Renews a lease by its token, like [`LockManager::renew`](crate::LockManager::renew).
     ///
     /// # Errors
@@ -301,6 +264,70 @@ impl<'n> Shard<'n> {
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         self.node.durable(self.inside(key), token)
     }
+}
+
+/// # Who holds a key
+impl Shard<'_> {
+    /// Returns the live lease of the key, like [`Node::holder`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
+        self.node.holder(self.inside(key))
+    }
+
+    /// Returns all live leases of the key, like [`Node::holders`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
+        self.node.holders(self.inside(key))
+    }
+
+    /// Returns a future that resolves when that lease is over here, like
+    /// [`LockManager::lost`](crate::LockManager::lost).
+    pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
+        self.node.lost(self.inside(key), token)
+    }
+}
+
+/// # Changing and ending leases
+impl<'n> Shard<'n> {
+    /// Revokes the leases of the key, like [`LockManager::revoke`](crate::LockManager::revoke).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
+        self.node.revoke(self.inside(key))
+    }
+
+    /// Acquires a lease in place of those of the key, like
+    /// [`LockManager::replace`](crate::LockManager::replace).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn replace(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'n>, AcquireError> {
+        self.node.replace(self.inside(key), owner, ttl)
+    }
+
+    /// Ends a lock-delay or minimum hold early, like
+    /// [`LockManager::lift_delay`](crate::LockManager::lift_delay).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
+        self.node.lift_delay(self.inside(key))
+    }
 
     /// Gives a lease another deadline, like [`LockManager::set_ttl`](crate::LockManager::set_ttl).
     ///
@@ -330,62 +357,50 @@ impl<'n> Shard<'n> {
     ) -> Result<(), RenewError> {
         self.node.transfer(self.inside(key), token, owner)
     }
+}
 
-    /// Acquires a lease in place of those of the key, like
-    /// [`LockManager::replace`](crate::LockManager::replace).
-    ///
-    /// # Errors
-    ///
-    /// Those of that method, and `NotServed`.
-    pub fn replace(
-        &self,
-        key: impl ToKey,
-        owner: impl Into<OwnerId>,
-        ttl: Duration,
-    ) -> Result<Lease<'n>, AcquireError> {
-        self.node.replace(self.inside(key), owner, ttl)
+/// # The shard
+impl Shard<'_> {
+    /// Waits until the node serves `key`, like [`Node::served`].
+    pub fn served(&self, key: impl ToKey) -> Served {
+        self.node.served(self.inside(key))
     }
 
-    /// Revokes the leases of the key, like [`LockManager::revoke`](crate::LockManager::revoke).
-    ///
-    /// # Errors
-    ///
-    /// Those of that method, and `NotServed`.
-    pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
-        self.node.revoke(self.inside(key))
+    /// Returns the span of the handle.
+    #[must_use]
+    pub fn span(&self) -> &Span {
+        &self.span
     }
 
-    /// Ends a lock-delay or minimum hold early, like
-    /// [`LockManager::lift_delay`](crate::LockManager::lift_delay).
-    ///
-    /// # Errors
-    ///
-    /// Those of that method, and `NotServed`.
-    pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
-        self.node.lift_delay(self.inside(key))
+    /// Returns the shard in which the span begins, if it is or was on this node.
+    #[must_use]
+    pub fn info(&self) -> Option<ShardInfo> {
+        self.node.routing.check(&self.span).ok()?;
+        self.node.info_at(self.span.start())
     }
 
-    /// Returns a future that resolves when that lease is over here, like
-    /// [`LockManager::lost`](crate::LockManager::lost).
-    pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
-        self.node.lost(self.inside(key), token)
+    /// Counts the leases and the waiters in the span.
+    ///
+    /// Reads the node's whole table, unless it has an [index](super::NodeBuilder::index_shards).
+    /// [`Node::shard_stats`] does that once for all shards.
+    #[must_use]
+    pub fn stats(&self) -> ShardStats {
+        if self.node.routing.check(&self.span).is_err() {
+            return ShardStats::default();
+        }
+        let counts = self.node.handler().counts(std::slice::from_ref(&self.span));
+        counts
+            .first()
+            .map_or_else(ShardStats::default, |&counts| counts.into())
     }
 
-    /// Returns the live lease of the key, like [`Node::holder`].
+    /// Returns the key as the node stores it.
     ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
-        self.node.holder(self.inside(key))
-    }
-
-    /// Returns all live leases of the key, like [`Node::holders`].
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
-        self.node.holders(self.inside(key))
+    /// Under [`Routing::Caller`] it includes the slot. Pass it to the node, or to a transaction, a
+    /// session or an `acquire_all` that spans several shards. Under [`Routing::Ranges`], pass the
+    /// name itself instead.
+    #[must_use]
+    pub fn key(&self, key: impl ToKey) -> Key {
+        self.node.key(self.inside(key))
     }
 }

@@ -96,6 +96,7 @@ impl From<Holder> for Leader {
     }
 }
 
+/// # Campaigning
 impl Election {
     /// Returns the election of that name.
     ///
@@ -111,12 +112,6 @@ impl Election {
             watched: watched.key,
             _names: [own.pin, watched.pin],
         }
-    }
-
-    /// Returns the key that the leader holds.
-    #[must_use]
-    pub fn key(&self) -> Key {
-        self.key
     }
 
     /// Campaigns as `owner`, with a TTL of `ttl` for the leader's lease.
@@ -143,7 +138,10 @@ impl Election {
             announcer: Announcer(self.clone()),
         }
     }
+}
 
+/// # The leader
+impl Election {
     /// Returns the current leader, if there is one. Costs as much as [`LockManager::holder`].
     ///
     /// # Errors
@@ -202,6 +200,12 @@ impl Election {
         // Without observers, there is no lease to revoke.
         let _ = self.locks.revoke(self.watched);
     }
+
+    /// Returns the key that the leader holds.
+    #[must_use]
+    pub fn key(&self) -> Key {
+        self.key
+    }
 }
 
 /// Makes all observers read the leader again when it is dropped. The drop of another field changes
@@ -237,50 +241,8 @@ pub struct Campaign {
     announcer: Announcer,
 }
 
+/// # Waiting and trying
 impl Campaign {
-    /// Gives the candidate a value, such as its address; see [`Acquire::value`].
-    ///
-    /// From the moment at which it leads, [`Election::leader`] and observers return that value, and
-    /// so does the refusal of another candidate's try.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::LockManager;
-    /// use tenure::recipes::Election;
-    ///
-    /// let election = Election::new(&LockManager::new(), "indexer");
-    /// let campaign = election.campaign(1, Duration::from_secs(5));
-    /// let leadership = campaign.value("10.0.0.1:80").wait()?;
-    /// let mut observer = election.observe();
-    /// assert_eq!(observer.wait()?.and_then(|leader| leader.value), Some("10.0.0.1:80".into()));
-    /// leadership.set_value("10.0.0.1:81")?;
-    /// assert_eq!(observer.wait()?.and_then(|leader| leader.value), Some("10.0.0.1:81".into()));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn value(self, value: impl Into<Value>) -> Self {
-        let acquire = self.acquire.value(value);
-        Self { acquire, ..self }
-    }
-
-    /// Sets how long there is no leader after a leadership that ends uncleanly; see
-    /// [`Acquire::lock_delay`].
-    pub fn lock_delay(self, delay: Duration) -> Self {
-        let acquire = self.acquire.lock_delay(delay);
-        Self { acquire, ..self }
-    }
-
-    /// Makes the manager keep the leadership alive until it is resigned, or has lasted for
-    /// `max_hold`; see [`Acquire::auto_renew`].
-    ///
-    /// The manager can't know whether the leader still works. A leader that hangs stays the leader
-    /// until `max_hold` is over.
-    pub fn auto_renew(self, max_hold: Duration) -> Self {
-        let acquire = self.acquire.auto_renew(max_hold);
-        Self { acquire, ..self }
-    }
-
     /// Blocks the thread until the election is won.
     ///
     /// # Errors
@@ -362,6 +324,52 @@ impl Campaign {
     }
 }
 
+/// # Options of the leadership
+impl Campaign {
+    /// Makes the manager keep the leadership alive until it is resigned, or has lasted for
+    /// `max_hold`; see [`Acquire::auto_renew`].
+    ///
+    /// The manager can't know whether the leader still works. A leader that hangs stays the leader
+    /// until `max_hold` is over.
+    pub fn auto_renew(self, max_hold: Duration) -> Self {
+        let acquire = self.acquire.auto_renew(max_hold);
+        Self { acquire, ..self }
+    }
+
+    /// Gives the candidate a value, such as its address; see [`Acquire::value`].
+    ///
+    /// From the moment at which it leads, [`Election::leader`] and observers return that value, and
+    /// so does the refusal of another candidate's try.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::Election;
+    ///
+    /// let election = Election::new(&LockManager::new(), "indexer");
+    /// let campaign = election.campaign(1, Duration::from_secs(5));
+    /// let leadership = campaign.value("10.0.0.1:80").wait()?;
+    /// let mut observer = election.observe();
+    /// assert_eq!(observer.wait()?.and_then(|leader| leader.value), Some("10.0.0.1:80".into()));
+    /// leadership.set_value("10.0.0.1:81")?;
+    /// assert_eq!(observer.wait()?.and_then(|leader| leader.value), Some("10.0.0.1:81".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn value(self, value: impl Into<Value>) -> Self {
+        let acquire = self.acquire.value(value);
+        Self { acquire, ..self }
+    }
+
+    /// Sets how long there is no leader after a leadership that ends uncleanly; see
+    /// [`Acquire::lock_delay`].
+    pub fn lock_delay(self, delay: Duration) -> Self {
+        let acquire = self.acquire.lock_delay(delay);
+        Self { acquire, ..self }
+    }
+}
+
 impl Future for Campaign {
     type Output = Result<Leadership, AcquireError>;
 
@@ -406,13 +414,10 @@ impl Leadership {
             announcer: Announcer(election.clone()),
         })
     }
+}
 
-    /// Returns the owner that leads.
-    #[must_use]
-    pub fn owner(&self) -> OwnerId {
-        self.lease.owner()
-    }
-
+/// # The leader
+impl Leadership {
     /// Returns the fencing token of this leadership, which is higher than those of all earlier
     /// leaderships.
     #[must_use]
@@ -420,35 +425,38 @@ impl Leadership {
         self.lease.token()
     }
 
-    /// Returns the deadline of the leadership on the manager's clock: when it ends unless it is
-    /// kept alive, or when it ended.
+    /// Returns the owner that leads.
     #[must_use]
-    pub fn deadline(&self) -> Timestamp {
-        self.lease.deadline()
+    pub fn owner(&self) -> OwnerId {
+        self.lease.owner()
     }
 
-    /// Returns how long the leadership still lasts, or zero if it is over.
-    #[must_use]
-    pub fn remaining(&self) -> Duration {
-        if self.is_owned() {
-            self.lease.remaining()
-        } else {
-            Duration::ZERO
-        }
+    /// Replaces the leader's [value](Campaign::value), and wakes the observers. An empty value
+    /// removes it. This is the `Proclaim` of etcd.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Lease::set_value`]: [`RenewError::Expired`] if the leadership is over.
+    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        self.lease.set_value(value)?;
+        self.announcer.0.announce();
+        Ok(())
     }
 
-    /// Returns `true` if the leadership is in force. The answer may be out of date as soon as it is
-    /// returned; see [`Leadership`].
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.lease.is_live() && self.is_owned()
+    /// Like [`set_value`](Self::set_value), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        self.lease.set_value_async(value).await?;
+        self.announcer.0.announce();
+        Ok(())
     }
+}
 
-    /// False after a transfer. A coordinator counts that as a loss by itself.
-    fn is_owned(&self) -> bool {
-        self.lease.is_coordinated() || self.lease.owned_until().is_some()
-    }
-
+/// # Keeping it, and resigning
+impl Leadership {
     /// Makes the leadership last for the campaign's TTL from now, and returns its deadline.
     ///
     /// Never shortens the leadership. Call it at least three times in a TTL. Costs a lookup and
@@ -495,35 +503,6 @@ impl Leadership {
         self.lease.renew(ttl)
     }
 
-    /// Replaces the leader's [value](Campaign::value), and wakes the observers. An empty value
-    /// removes it. This is the `Proclaim` of etcd.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Lease::set_value`]: [`RenewError::Expired`] if the leadership is over.
-    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        self.lease.set_value(value)?;
-        self.announcer.0.announce();
-        Ok(())
-    }
-
-    /// Like [`set_value`](Self::set_value), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        self.lease.set_value_async(value).await?;
-        self.announcer.0.announce();
-        Ok(())
-    }
-
-    /// Returns a future that resolves when the leadership is over, to the way in which it ended;
-    /// see [`Lease::lost`]. A transfer counts as [`Revoked`](crate::Loss::Revoked).
-    pub fn lost(&self) -> Lost {
-        self.lease.lost()
-    }
-
     /// Resigns: the next candidate in the queue leads, if there is one.
     ///
     /// Dropping the guard does the same, but does not return whether the leadership was still in
@@ -545,6 +524,44 @@ impl Leadership {
     /// Those of that method.
     pub async fn resign_async(mut self) -> Result<(), ReleaseError> {
         self.lease.release_lock_async().await
+    }
+}
+
+/// # Whether it still leads
+impl Leadership {
+    /// Returns `true` if the leadership is in force. The answer may be out of date as soon as it is
+    /// returned; see [`Leadership`].
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.lease.is_live() && self.is_owned()
+    }
+
+    /// False after a transfer. A coordinator counts that as a loss by itself.
+    fn is_owned(&self) -> bool {
+        self.lease.is_coordinated() || self.lease.owned_until().is_some()
+    }
+
+    /// Returns how long the leadership still lasts, or zero if it is over.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        if self.is_owned() {
+            self.lease.remaining()
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Returns the deadline of the leadership on the manager's clock: when it ends unless it is
+    /// kept alive, or when it ended.
+    #[must_use]
+    pub fn deadline(&self) -> Timestamp {
+        self.lease.deadline()
+    }
+
+    /// Returns a future that resolves when the leadership is over, to the way in which it ended;
+    /// see [`Lease::lost`]. A transfer counts as [`Revoked`](crate::Loss::Revoked).
+    pub fn lost(&self) -> Lost {
+        self.lease.lost()
     }
 }
 

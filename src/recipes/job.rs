@@ -131,6 +131,7 @@ struct Lifetime {
     longest: Duration,
 }
 
+/// # Running a job
 impl Job {
     /// Returns the job of that name. The lease of each run is renewed by itself, and ends `ttl`
     /// after its machine has crashed.
@@ -152,6 +153,22 @@ impl Job {
         }
     }
 
+    /// Returns a request for the next run that this caller has to do. Await it, block on it, or try
+    /// it once, like an [`Acquire`](crate::Acquire).
+    pub fn next_run(&self) -> NextRun {
+        NextRun::new(self.clone())
+    }
+
+    /// Returns the key of the job's leases, for [`LockManager::validate`] and
+    /// [`LockManager::revoke`].
+    #[must_use]
+    pub fn key(&self) -> Key {
+        self.key.key
+    }
+}
+
+/// # Options
+impl Job {
     /// Sets how many runs before the latest due one are still done. Default: 100.
     ///
     /// Older runs that are not finished are left out, and [`Run::skipped`] says so. With zero, one
@@ -160,6 +177,25 @@ impl Job {
     #[must_use]
     pub fn catch_up(mut self, runs: usize) -> Self {
         self.catch_up = runs;
+        self
+    }
+
+    /// Begins a run only when all earlier ones are finished or left out, and none is under way.
+    ///
+    /// A run that takes too long or fails then delays the later ones. Set this on all machines.
+    #[must_use]
+    pub fn one_at_a_time(mut self) -> Self {
+        self.is_one_at_a_time = true;
+        self
+    }
+
+    /// Ends the lease of a run that has taken so long, so that it is taken over. Default: no limit.
+    ///
+    /// The manager can't know whether a run still works. Without a limit, one that hangs is never
+    /// taken over.
+    #[must_use]
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.time_limit = limit;
         self
     }
 
@@ -175,25 +211,6 @@ impl Job {
         self
     }
 
-    /// Ends the lease of a run that has taken so long, so that it is taken over. Default: no limit.
-    ///
-    /// The manager can't know whether a run still works. Without a limit, one that hangs is never
-    /// taken over.
-    #[must_use]
-    pub fn time_limit(mut self, limit: Duration) -> Self {
-        self.time_limit = limit;
-        self
-    }
-
-    /// Begins a run only when all earlier ones are finished or left out, and none is under way.
-    ///
-    /// A run that takes too long or fails then delays the later ones. Set this on all machines.
-    #[must_use]
-    pub fn one_at_a_time(mut self) -> Self {
-        self.is_one_at_a_time = true;
-        self
-    }
-
     /// Sets the source of the date. Default: [`SystemTime::now`].
     ///
     /// On a [simulated](crate::Clock::is_simulated) clock, the default is the time of that clock,
@@ -204,14 +221,9 @@ impl Job {
         self.date = Some(Arc::new(date));
         self
     }
+}
 
-    /// Returns the key of the job's leases, for [`LockManager::validate`] and
-    /// [`LockManager::revoke`].
-    #[must_use]
-    pub fn key(&self) -> Key {
-        self.key.key
-    }
-
+impl Job {
     fn now(&self) -> SystemTime {
         match &self.date {
             Some(date) => date(),

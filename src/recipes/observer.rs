@@ -45,6 +45,7 @@ use crate::{AcquireError, Lease, Lost, OwnerId};
 /// The longest time for which an observer relies on its watch, on the manager's clock.
 const RECHECK: Duration = Duration::from_secs(1);
 
+/// # Following the leader
 impl Election {
     /// Returns an observer that follows the leader from now on.
     #[must_use]

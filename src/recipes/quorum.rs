@@ -177,10 +177,26 @@ impl<N: Node> Quorum<N> {
         }
     }
 
-    /// How many nodes have to grant a lock.
-    #[must_use]
-    pub fn majority(&self) -> usize {
-        self.nodes.len() / 2 + 1
+    /// Returns a request for the lock of that name. Await it, block on it, or try it once, like an
+    /// [`Acquire`](crate::Acquire).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::{Quorum, QuorumError};
+    ///
+    /// let quorum = Quorum::new((0..3).map(|_| LockManager::new()));
+    /// let ttl = Duration::from_secs(60);
+    /// let first = quorum.request("report", ttl).wait()?;
+    /// let second = quorum.request("report", ttl).wait_timeout(Duration::from_millis(10));
+    /// assert_eq!(second.err(), Some(QuorumError::TimedOut));
+    /// first.release().wait();
+    /// # Ok::<(), QuorumError>(())
+    /// ```
+    pub fn request(&self, name: impl Into<Vec<u8>>, ttl: Duration) -> QuorumRequest<'_, N> {
+        QuorumRequest::new(self, name.into(), ttl)
     }
 
     /// Asks all nodes once for the lock of that name.
@@ -418,6 +434,12 @@ impl<N: Node> Quorum<N> {
         let timeout =
             |done: &Answers<()>| (granted(done).count() >= self.majority()).then_some(grace);
         self.timer.round(requests.collect(), end, timeout).await;
+    }
+
+    /// How many nodes have to grant a lock.
+    #[must_use]
+    pub fn majority(&self) -> usize {
+        self.nodes.len() / 2 + 1
     }
 }
 

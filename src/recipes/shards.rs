@@ -101,6 +101,7 @@ pub struct ShardPool {
     names: Arc<Mutex<SlabMap<Key, Pinned>>>,
 }
 
+/// # Joining
 impl ShardPool {
     /// Returns the pool of that name, with shards numbered from 0.
     #[must_use]
@@ -113,117 +114,6 @@ impl ShardPool {
             value: None,
             names: Arc::default(),
         }
-    }
-
-    /// Blocks the shards of a member for `delay` after its session expires.
-    ///
-    /// This gives the member's last operations time to finish, for resources that check no fencing
-    /// token. Applies to members that join through this handle.
-    #[must_use]
-    pub fn lock_delay(mut self, delay: Duration) -> Self {
-        self.lock_delay = delay;
-        self
-    }
-
-    /// Gives members a value, such as their address; see [`Acquire::value`](crate::Acquire::value).
-    /// Applies to members that join through this handle.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::LockManager;
-    /// use tenure::recipes::ShardPool;
-    ///
-    /// let pool = ShardPool::new(&LockManager::new(), "orders", 4);
-    /// let member = pool.clone().value("10.0.0.7:80").join(7, Duration::from_secs(5))?;
-    /// assert_eq!(pool.members_with_values()?, [(7.into(), Some("10.0.0.7:80".into()))]);
-    /// # Ok::<(), tenure::AcquireError>(())
-    /// ```
-    #[must_use]
-    pub fn value(mut self, value: impl Into<Value>) -> Self {
-        self.value = Some(value.into());
-        self
-    }
-
-    /// Returns the number of shards.
-    #[must_use]
-    pub fn shards(&self) -> usize {
-        self.shards
-    }
-
-    /// Returns the key of the lease on that shard, for [`LockManager::validate`].
-    #[must_use]
-    pub fn key(&self, shard: usize) -> Key {
-        self.derived("shard", shard as u64)
-    }
-
-    /// Returns the lease on that shard, if it has an owner at the moment.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`LockManager::holder`].
-    pub fn owner(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
-        self.locks.holder(self.key(shard))
-    }
-
-    /// Like [`owner`](Self::owner), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn owner_async(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
-        self.locks.holder_async(self.key(shard)).await
-    }
-
-    /// Returns the workers that are members at the moment, in the order in which they joined. On a
-    /// node, they are in the order of their tokens, which may come from several shards.
-    ///
-    /// Two members that joined at the same time may be in either order. Costs one lookup for each
-    /// member, and 32 at least.
-    ///
-    /// # Errors
-    ///
-    /// [`Unanswered`](AcquireError::Unanswered), [`NotServed`](AcquireError::NotServed) or
-    /// [`AuthorityLost`](AcquireError::AuthorityLost), as for [`LockManager::holder`].
-    pub fn members(&self) -> Result<Vec<OwnerId>, AcquireError> {
-        let slots = blocking(self.slots(Wait::Block))?;
-        Ok(slots.iter().map(|slot| slot.worker).collect())
-    }
-
-    /// Like [`members`](Self::members), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn members_async(&self) -> Result<Vec<OwnerId>, AcquireError> {
-        let slots = self.slots(Wait::Yield).await?;
-        Ok(slots.iter().map(|slot| slot.worker).collect())
-    }
-
-    /// Like [`members`](Self::members), with the [value](Self::value) of each.
-    ///
-    /// The lease on a shard has no value. To reach its [`owner`](Self::owner), find that worker in
-    /// this list.
-    ///
-    /// # Errors
-    ///
-    /// Those of `members`.
-    pub fn members_with_values(&self) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
-        let slots = blocking(self.slots(Wait::Block))?;
-        Ok(slots.into_iter().map(Slot::with_value).collect())
-    }
-
-    /// Like [`members_with_values`](Self::members_with_values), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn members_with_values_async(
-        &self,
-    ) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
-        let slots = self.slots(Wait::Yield).await?;
-        Ok(slots.into_iter().map(Slot::with_value).collect())
     }
 
     /// Makes `worker` a member for `ttl`, counted from the last [`keep_alive`](Member::keep_alive).
@@ -365,6 +255,120 @@ impl ShardPool {
         }
         key
     }
+
+    /// Gives members a value, such as their address; see [`Acquire::value`](crate::Acquire::value).
+    /// Applies to members that join through this handle.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::ShardPool;
+    ///
+    /// let pool = ShardPool::new(&LockManager::new(), "orders", 4);
+    /// let member = pool.clone().value("10.0.0.7:80").join(7, Duration::from_secs(5))?;
+    /// assert_eq!(pool.members_with_values()?, [(7.into(), Some("10.0.0.7:80".into()))]);
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn value(mut self, value: impl Into<Value>) -> Self {
+        self.value = Some(value.into());
+        self
+    }
+
+    /// Blocks the shards of a member for `delay` after its session expires.
+    ///
+    /// This gives the member's last operations time to finish, for resources that check no fencing
+    /// token. Applies to members that join through this handle.
+    #[must_use]
+    pub fn lock_delay(mut self, delay: Duration) -> Self {
+        self.lock_delay = delay;
+        self
+    }
+}
+
+/// # Shards and members
+impl ShardPool {
+    /// Returns the number of shards.
+    #[must_use]
+    pub fn shards(&self) -> usize {
+        self.shards
+    }
+
+    /// Returns the lease on that shard, if it has an owner at the moment.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::holder`].
+    pub fn owner(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
+        self.locks.holder(self.key(shard))
+    }
+
+    /// Like [`owner`](Self::owner), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn owner_async(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
+        self.locks.holder_async(self.key(shard)).await
+    }
+
+    /// Returns the workers that are members at the moment, in the order in which they joined. On a
+    /// node, they are in the order of their tokens, which may come from several shards.
+    ///
+    /// Two members that joined at the same time may be in either order. Costs one lookup for each
+    /// member, and 32 at least.
+    ///
+    /// # Errors
+    ///
+    /// [`Unanswered`](AcquireError::Unanswered), [`NotServed`](AcquireError::NotServed) or
+    /// [`AuthorityLost`](AcquireError::AuthorityLost), as for [`LockManager::holder`].
+    pub fn members(&self) -> Result<Vec<OwnerId>, AcquireError> {
+        let slots = blocking(self.slots(Wait::Block))?;
+        Ok(slots.iter().map(|slot| slot.worker).collect())
+    }
+
+    /// Like [`members`](Self::members), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn members_async(&self) -> Result<Vec<OwnerId>, AcquireError> {
+        let slots = self.slots(Wait::Yield).await?;
+        Ok(slots.iter().map(|slot| slot.worker).collect())
+    }
+
+    /// Like [`members`](Self::members), with the [value](Self::value) of each.
+    ///
+    /// The lease on a shard has no value. To reach its [`owner`](Self::owner), find that worker in
+    /// this list.
+    ///
+    /// # Errors
+    ///
+    /// Those of `members`.
+    pub fn members_with_values(&self) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
+        let slots = blocking(self.slots(Wait::Block))?;
+        Ok(slots.into_iter().map(Slot::with_value).collect())
+    }
+
+    /// Like [`members_with_values`](Self::members_with_values), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn members_with_values_async(
+        &self,
+    ) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
+        let slots = self.slots(Wait::Yield).await?;
+        Ok(slots.into_iter().map(Slot::with_value).collect())
+    }
+
+    /// Returns the key of the lease on that shard, for [`LockManager::validate`].
+    #[must_use]
+    pub fn key(&self, shard: usize) -> Key {
+        self.derived("shard", shard as u64)
+    }
 }
 
 /// A member, as other members see it.
@@ -430,106 +434,8 @@ pub struct Member {
     gained: u64,
 }
 
+/// # The worker's loop
 impl Member {
-    /// Returns the owner id of the worker.
-    #[must_use]
-    pub fn worker(&self) -> OwnerId {
-        self.session.owner()
-    }
-
-    /// Returns the shards that the worker may use, each with its fencing token; in order.
-    ///
-    /// This may include shards that were lost since the last [`rebalance`](Self::rebalance). After
-    /// the end of the membership, they are what the worker has to stop using. Before each use of a
-    /// shard, ask for its [`token`](Self::token).
-    pub fn shards(&self) -> impl Iterator<Item = (usize, FencingToken)> + '_ {
-        let used = self.held.iter().filter(|(_, held)| !held.surplus);
-        used.map(|(shard, held)| (*shard, held.token))
-    }
-
-    /// Returns the fencing token of that shard, if the worker may use it: it is among its
-    /// [`shards`](Self::shards), and the membership is before its deadline.
-    #[must_use]
-    pub fn token(&self, shard: usize) -> Option<FencingToken> {
-        let held = self.held.get(&shard)?;
-        (!held.surplus && self.is_before_deadline()).then_some(held.token)
-    }
-
-    /// On a coordinator, the session's deadline takes time in the number of shards. So it is read
-    /// again only when the known one has passed.
-    fn is_before_deadline(&self) -> bool {
-        let now = self.pool.locks.now();
-        let mut known = self.known_deadline.lock();
-        if *known <= now {
-            *known = self.session.deadline();
-        }
-        now < *known
-    }
-
-    /// Returns `true` if the membership is in force; see [`Lease::is_live`].
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        blocking(self.is_live_with(Wait::Block))
-    }
-
-    async fn is_live_with(&self, wait: Wait) -> bool {
-        if let Some(guard) = &self.guard {
-            return guard.is_live_with(wait).await;
-        }
-        let (key, token) = self.slot_lease();
-        let slot = [(key, token.to_token())];
-        self.session.is_live()
-            && !are_owned(&self.pool.locks, &slot, false, wait)
-                .await
-                .is_ok_and(|owned| !owned[0])
-    }
-
-    /// The lease on the member's slot. If it is revoked, the other members no longer count this
-    /// one.
-    fn slot_lease(&self) -> (Key, FencingToken) {
-        let (token, number) = self.slot;
-        (self.pool.derived("slot", number), token)
-    }
-
-    /// Replaces the member's [value](ShardPool::value). An empty value removes it.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`LockManager::set_value`]: [`RenewError::Expired`] if the membership is over.
-    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        let (key, token) = self.slot_lease();
-        self.pool.locks.set_value(key, token, value)
-    }
-
-    /// Like [`set_value`](Self::set_value), for a task.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        let (key, token) = self.slot_lease();
-        self.pool.locks.set_value_async(key, token, value).await
-    }
-
-    /// Returns a future that resolves when the membership is over, to the way in which it ended.
-    pub fn lost(&self) -> Lost {
-        if let Some(guard) = &self.guard {
-            return guard.lost();
-        }
-        let (key, token) = self.slot_lease();
-        let locks = &self.pool.locks;
-        let engine = locks.engine();
-        let name = engine.name(key, token.to_token());
-        let slot = locks.lost(key, token).or_transferred(engine, &name);
-        match slot.now() {
-            _ if !self.session.is_live() => self.session.lost(),
-            Some(Loss::Unwatched) => self.session.lost(),
-            // It has ended before its session.
-            Some(Loss::Over) => Lost::after(Loss::Revoked),
-            _ => slot,
-        }
-    }
-
     /// Sends a heartbeat: renews the membership and all its shards for the TTL from now, and
     /// returns the deadline.
     ///
@@ -702,7 +608,114 @@ impl Member {
         self.session.close_async().await?;
         was_live.then_some(()).ok_or(SessionError::Over)
     }
+}
 
+/// # Its shards
+impl Member {
+    /// Returns the shards that the worker may use, each with its fencing token; in order.
+    ///
+    /// This may include shards that were lost since the last [`rebalance`](Self::rebalance). After
+    /// the end of the membership, they are what the worker has to stop using. Before each use of a
+    /// shard, ask for its [`token`](Self::token).
+    pub fn shards(&self) -> impl Iterator<Item = (usize, FencingToken)> + '_ {
+        let used = self.held.iter().filter(|(_, held)| !held.surplus);
+        used.map(|(shard, held)| (*shard, held.token))
+    }
+
+    /// Returns the fencing token of that shard, if the worker may use it: it is among its
+    /// [`shards`](Self::shards), and the membership is before its deadline.
+    #[must_use]
+    pub fn token(&self, shard: usize) -> Option<FencingToken> {
+        let held = self.held.get(&shard)?;
+        (!held.surplus && self.is_before_deadline()).then_some(held.token)
+    }
+
+    /// On a coordinator, the session's deadline takes time in the number of shards. So it is read
+    /// again only when the known one has passed.
+    fn is_before_deadline(&self) -> bool {
+        let now = self.pool.locks.now();
+        let mut known = self.known_deadline.lock();
+        if *known <= now {
+            *known = self.session.deadline();
+        }
+        now < *known
+    }
+}
+
+/// # The membership
+impl Member {
+    /// Returns `true` if the membership is in force; see [`Lease::is_live`].
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        blocking(self.is_live_with(Wait::Block))
+    }
+
+    async fn is_live_with(&self, wait: Wait) -> bool {
+        if let Some(guard) = &self.guard {
+            return guard.is_live_with(wait).await;
+        }
+        let (key, token) = self.slot_lease();
+        let slot = [(key, token.to_token())];
+        self.session.is_live()
+            && !are_owned(&self.pool.locks, &slot, false, wait)
+                .await
+                .is_ok_and(|owned| !owned[0])
+    }
+
+    /// The lease on the member's slot. If it is revoked, the other members no longer count this
+    /// one.
+    fn slot_lease(&self) -> (Key, FencingToken) {
+        let (token, number) = self.slot;
+        (self.pool.derived("slot", number), token)
+    }
+
+    /// Returns a future that resolves when the membership is over, to the way in which it ended.
+    pub fn lost(&self) -> Lost {
+        if let Some(guard) = &self.guard {
+            return guard.lost();
+        }
+        let (key, token) = self.slot_lease();
+        let locks = &self.pool.locks;
+        let engine = locks.engine();
+        let name = engine.name(key, token.to_token());
+        let slot = locks.lost(key, token).or_transferred(engine, &name);
+        match slot.now() {
+            _ if !self.session.is_live() => self.session.lost(),
+            Some(Loss::Unwatched) => self.session.lost(),
+            // It has ended before its session.
+            Some(Loss::Over) => Lost::after(Loss::Revoked),
+            _ => slot,
+        }
+    }
+
+    /// Returns the owner id of the worker.
+    #[must_use]
+    pub fn worker(&self) -> OwnerId {
+        self.session.owner()
+    }
+
+    /// Replaces the member's [value](ShardPool::value). An empty value removes it.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::set_value`]: [`RenewError::Expired`] if the membership is over.
+    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        let (key, token) = self.slot_lease();
+        self.pool.locks.set_value(key, token, value)
+    }
+
+    /// Like [`set_value`](Self::set_value), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        let (key, token) = self.slot_lease();
+        self.pool.locks.set_value_async(key, token, value).await
+    }
+}
+
+impl Member {
     /// Returns the number of shards that the member should have.
     async fn share(&self, wait: Wait) -> Result<usize, AcquireError> {
         let mut slots = self.pool.slots(wait).await?;

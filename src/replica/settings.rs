@@ -7,33 +7,8 @@ use super::{Command, Replica, ReplicaError};
 use crate::types::KeyHash;
 
 impl Replica {
-    /// Returns a command that stops each replica with another seed, key hash or option.
-    ///
-    /// Such a replica would make other keys of long names and tuples, and so name other holders.
-    /// Let each new leader propose this first, once it has applied all earlier entries. The first
-    /// check in the log then decides: a replica that differs stops there, and can't lead.
-    ///
-    /// ```
-    /// use tenure::replica::{Replica, ReplicaError};
-    /// use tenure::{HashSeed, Timestamp};
-    ///
-    /// let leader = Replica::new(HashSeed::new(7))?;
-    /// let mut follower = Replica::new(HashSeed::new(8))?;
-    /// let applied = follower.apply(&leader.settings_check(), Timestamp::ZERO, 1);
-    /// assert!(matches!(applied, Err(ReplicaError::Mismatch { .. })));
-    /// # Ok::<(), tenure::BuildError>(())
-    /// ```
-    #[must_use]
-    pub fn settings_check(&self) -> Command {
-        Command::CheckSettings {
-            keys: self.fingerprint(),
-            tick: self.locks.tick(),
-            max_leases: self.max_leases as u64,
-        }
-    }
-
     /// Logs store it, so it must not change between versions.
-    fn fingerprint(&self) -> u64 {
+    pub(super) fn fingerprint(&self) -> u64 {
         let seed = self.engine().seed;
         let label: &[u8] = match seed.key_hash() {
             KeyHash::SipHash => b"tenure: replica",

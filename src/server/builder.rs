@@ -32,6 +32,7 @@ pub struct ServerBuilder {
     config: Config,
 }
 
+/// # Listening and starting
 impl ServerBuilder {
     /// The address at which clients connect; `127.0.0.1:7379` by default.
     ///
@@ -51,16 +52,6 @@ impl ServerBuilder {
         self
     }
 
-    /// Requires TLS, with the certificate chain and the private key of these PEM files.
-    ///
-    /// The files are read every second. New connections get a new pair once it has stayed the same
-    /// for two readings. A pair that can't be used is logged, and the former one stays. A
-    /// certificate outside of its dates is used with a warning, and its host names are not checked.
-    pub fn tls(mut self, certificates: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.config.tls = Some((certificates.into(), key.into()));
-        self
-    }
-
     /// Serves Prometheus metrics at `/metrics` of this address, without a password and without TLS.
     ///
     /// The address also serves `/livez` and `/readyz`. A node stays ready at the limit of memory or
@@ -71,6 +62,63 @@ impl ServerBuilder {
         self
     }
 
+    /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio
+    /// runtime.
+    ///
+    /// Clients can connect when it returns. A node finds its group's leader, or takes over its
+    /// shards, afterwards.
+    ///
+    /// # Errors
+    ///
+    /// See [`ErrorKind`]. An invalid option is refused before anything is written.
+    ///
+    /// # Panics
+    ///
+    /// If the runtime was built without I/O or without timers.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the start is completed in the background, and the server shuts
+    /// down gracefully.
+    pub async fn start(self) -> Result<Server, ServerError> {
+        self.config.check()?;
+        let backend = self.storage.check(&self.config)?;
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_| {
+            ServerError::new(
+                ErrorKind::Runtime,
+                "there is no Tokio runtime: start the server within one",
+            )
+        })?;
+        // In a task: a start that was cancelled half-way would leave threads behind.
+        let started = runtime.spawn(Server::start(backend, self.config));
+        started.await.map_err(ServerError::task)?
+    }
+
+    /// Checks the options, the certificates and keys, and the permission to write the data
+    /// directory and the Unix socket.
+    ///
+    /// It binds, writes and connects to nothing, so a server with these options may be running. It
+    /// needs no runtime, and blocks while it reads the files.
+    ///
+    /// ```
+    /// use tenure::server::{Server, Storage};
+    ///
+    /// let builder = Server::builder(Storage::in_memory()).password("${PASSWORD}");
+    /// assert_eq!(builder.check().unwrap_err().option(), Some("password"));
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`start`](Self::start), except where they depend on an address being available, on
+    /// the contents of the data directory, or on a cluster's store.
+    pub fn check(&self) -> Result<(), ServerError> {
+        self.config.check()?;
+        check(&self.config, &self.storage.clone().check(&self.config)?)
+    }
+}
+
+/// # Access
+impl ServerBuilder {
     /// Requires authentication, and sets the password of clients that name no user.
     ///
     /// Pass a file's content as it is: a byte order mark and white space at the ends are ignored,
@@ -114,6 +162,16 @@ impl ServerBuilder {
         self
     }
 
+    /// Requires TLS, with the certificate chain and the private key of these PEM files.
+    ///
+    /// The files are read every second. New connections get a new pair once it has stayed the same
+    /// for two readings. A pair that can't be used is logged, and the former one stays. A
+    /// certificate outside of its dates is used with a warning, and its host names are not checked.
+    pub fn tls(mut self, certificates: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.config.tls = Some((certificates.into(), key.into()));
+        self
+    }
+
     /// Also serves clients that send no password. It is the step between no passwords and required
     /// ones.
     ///
@@ -131,27 +189,20 @@ impl ServerBuilder {
         self.config.is_open_to_anyone = is_open;
         self
     }
+}
 
-    /// Grants the permits of Redisson's `RSemaphore`, which are refused by default.
-    ///
-    /// Its release names no holder, so no server can tell a retry from another release, and a retry
-    /// adds a permit. Turn this on only if no client retries: each has Redisson 3.45.1 or later, or
-    /// `setRetryAttempts(0)`. Give it to all nodes. `RPermitExpirableSemaphore` needs no option.
-    pub fn redisson_semaphores(mut self, are_granted: bool) -> Self {
-        self.config.redisson_semaphores = are_granted;
-        self
-    }
-
-    /// The number of databases that `SELECT` accepts; 16 by default. A cluster always has one.
-    pub fn databases(mut self, count: u32) -> Self {
-        self.config.databases = count;
-        self
-    }
-
+/// # Limits
+impl ServerBuilder {
     /// The limit of connected clients; 10,000 by default. It is lowered to what the limit of open
     /// files allows, of which the server keeps 128 for itself.
     pub fn max_clients(mut self, count: usize) -> Self {
         self.config.max_clients = count as u64;
+        self
+    }
+
+    /// The limit of clients that wait for a lock; 100,000 by default.
+    pub fn max_waiting(mut self, count: usize) -> Self {
+        self.config.max_waiting = count;
         self
     }
 
@@ -185,15 +236,16 @@ impl ServerBuilder {
         self
     }
 
-    /// The limit of clients that wait for a lock; 100,000 by default.
-    pub fn max_waiting(mut self, count: usize) -> Self {
-        self.config.max_waiting = count;
-        self
-    }
-
     /// The size limit of a name, value or script, in bytes; 64 KiB by default.
     pub fn max_argument(mut self, bytes: usize) -> Self {
         self.config.max_argument = bytes.min(MAX_SIZE);
+        self
+    }
+
+    /// Disconnects a client that is idle for this time, unless it is a subscriber. Zero, the
+    /// default, means never.
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.config.idle_timeout = timeout.min(MAX_DURATION);
         self
     }
 
@@ -217,23 +269,10 @@ impl ServerBuilder {
         self.config.script_memory = bytes.min(MAX_SIZE);
         self
     }
+}
 
-    /// Disconnects a client that is idle for this time, unless it is a subscriber. Zero, the
-    /// default, means never.
-    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
-        self.config.idle_timeout = timeout.min(MAX_DURATION);
-        self
-    }
-
-    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default. An empty one
-    /// turns that off.
-    ///
-    /// A real key of that name comes first. `WATCH` of such a name watches the lock.
-    pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
-        self.config.token_suffix = suffix.into();
-        self
-    }
-
+/// # Tokens and commands
+impl ServerBuilder {
     /// Raises the tokens to the microseconds since 2026 at each start and failover; on by default.
     ///
     /// So no token repeats after a restart in memory, the loss of a directory, or a restore that
@@ -248,57 +287,28 @@ impl ServerBuilder {
         self
     }
 
-    /// Checks the options, the certificates and keys, and the permission to write the data
-    /// directory and the Unix socket.
+    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default. An empty one
+    /// turns that off.
     ///
-    /// It binds, writes and connects to nothing, so a server with these options may be running. It
-    /// needs no runtime, and blocks while it reads the files.
-    ///
-    /// ```
-    /// use tenure::server::{Server, Storage};
-    ///
-    /// let builder = Server::builder(Storage::in_memory()).password("${PASSWORD}");
-    /// assert_eq!(builder.check().unwrap_err().option(), Some("password"));
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Those of [`start`](Self::start), except where they depend on an address being available, on
-    /// the contents of the data directory, or on a cluster's store.
-    pub fn check(&self) -> Result<(), ServerError> {
-        self.config.check()?;
-        check(&self.config, &self.storage.clone().check(&self.config)?)
+    /// A real key of that name comes first. `WATCH` of such a name watches the lock.
+    pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
+        self.config.token_suffix = suffix.into();
+        self
     }
 
-    /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio
-    /// runtime.
+    /// The number of databases that `SELECT` accepts; 16 by default. A cluster always has one.
+    pub fn databases(mut self, count: u32) -> Self {
+        self.config.databases = count;
+        self
+    }
+
+    /// Grants the permits of Redisson's `RSemaphore`, which are refused by default.
     ///
-    /// Clients can connect when it returns. A node finds its group's leader, or takes over its
-    /// shards, afterwards.
-    ///
-    /// # Errors
-    ///
-    /// See [`ErrorKind`]. An invalid option is refused before anything is written.
-    ///
-    /// # Panics
-    ///
-    /// If the runtime was built without I/O or without timers.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the start is completed in the background, and the server shuts
-    /// down gracefully.
-    pub async fn start(self) -> Result<Server, ServerError> {
-        self.config.check()?;
-        let backend = self.storage.check(&self.config)?;
-        let runtime = tokio::runtime::Handle::try_current().map_err(|_| {
-            ServerError::new(
-                ErrorKind::Runtime,
-                "there is no Tokio runtime: start the server within one",
-            )
-        })?;
-        // In a task: a start that was cancelled half-way would leave threads behind.
-        let started = runtime.spawn(Server::start(backend, self.config));
-        started.await.map_err(ServerError::task)?
+    /// Its release names no holder, so no server can tell a retry from another release, and a retry
+    /// adds a permit. Turn this on only if no client retries: each has Redisson 3.45.1 or later, or
+    /// `setRetryAttempts(0)`. Give it to all nodes. `RPermitExpirableSemaphore` needs no option.
+    pub fn redisson_semaphores(mut self, are_granted: bool) -> Self {
+        self.config.redisson_semaphores = are_granted;
+        self
     }
 }

@@ -257,6 +257,7 @@ impl Drop for Attempt<'_, '_> {
     }
 }
 
+/// # Locking several keys
 impl<'m> Transaction<'m> {
     /// Waits until all keys can be locked in their modes, and locks them.
     ///

@@ -125,6 +125,7 @@ impl State {
     }
 }
 
+/// # Leaving its locks to another transaction
 impl Transaction<'_> {
     /// Gives up the guard and keeps the locks, and returns the transaction's [id](Self::id).
     ///

@@ -12,6 +12,7 @@ use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::{HolderId, OwnerId, Timestamp};
 
+/// # From other threads and tools
 impl Transaction<'_> {
     /// Returns the id that [lists](crate::Node::inspect) show for the transaction, and that
     /// [`end`](crate::node::inspect::Inspector::end) takes.

@@ -14,7 +14,7 @@ use crate::manager::coordinated;
 use crate::manager::remote::{Wait, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
-impl<'m> Transaction<'m> {
+impl Transaction<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask(&mut self, named: &impl ToKey, mode: Mode) -> LockRequest<'_> {
         let engine = self.engine.get();
@@ -26,24 +26,10 @@ impl<'m> Transaction<'m> {
         };
         LockRequest::new(engine, &mut self.state, key, mode, target)
     }
+}
 
-    /// Locks `key` now, or returns why that is not possible. Never waits for the key.
-    ///
-    /// Returns the fencing token of the lock. On a
-    /// [coordinating](crate::node::NodeBuilder::coordinating) node it blocks for the answer: in a
-    /// task, call [`TransactionLock::try_async`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
-    /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks, and
-    /// [`Aborted`](AcquireError::Aborted): then [`restart`](Self::restart) it. Otherwise its other
-    /// locks stay. A coordinating node may find a loss only at the next heartbeat or `prepare`.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
-        self.ask(&key, mode).answer_now()
-    }
-
+/// # Locking a key
+impl<'m> Transaction<'m> {
     /// Waits until `key` can be locked in that mode, and locks it.
     ///
     /// Returns a [`TransactionLock`]: `.await` it, or block with [`TransactionLock::wait`]. It
@@ -67,6 +53,23 @@ impl<'m> Transaction<'m> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn lock(&mut self, key: impl ToKey, mode: Mode) -> TransactionLock<'_, 'm> {
         TransactionLock(self.ask(&key, mode), PhantomData)
+    }
+
+    /// Locks `key` now, or returns why that is not possible. Never waits for the key.
+    ///
+    /// Returns the fencing token of the lock. On a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node it blocks for the answer: in a
+    /// task, call [`TransactionLock::try_async`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
+    /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks, and
+    /// [`Aborted`](AcquireError::Aborted): then [`restart`](Self::restart) it. Otherwise its other
+    /// locks stay. A coordinating node may find a loss only at the next heartbeat or `prepare`.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
+        self.ask(&key, mode).answer_now()
     }
 
     /// Releases one lock before the end of the transaction, and returns `false` if it has none on

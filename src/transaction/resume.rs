@@ -10,6 +10,7 @@ use crate::queue::{TransactionCore, TransactionPhase};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Key, Tick, ToKey};
 
+/// # Taking over locks
 impl Transaction<'_> {
     /// Makes live leases of its owner locks of this transaction, and renews them: after a
     /// [restore](crate::Builder::restore), or on the node that has [imported](crate::Node::import)

@@ -15,6 +15,7 @@ pub struct Savepoint {
     step: Option<u64>,
 }
 
+/// # Savepoints
 impl Transaction<'_> {
     /// Marks a point to which the transaction can return with [`rollback_to`](Self::rollback_to).
     #[must_use]

@@ -68,6 +68,7 @@ pub struct Space {
     seed: HashSeed,
 }
 
+/// # Range locks
 impl LockManager {
     /// Returns the space of that name: ordered positions that transactions lock one by one or in
     /// ranges.
@@ -251,7 +252,141 @@ impl InSpace {
     }
 }
 
+/// # Locking positions and ranges
 impl Transaction<'_> {
+    /// Waits until a position of a space can be locked in that mode, and locks it.
+    ///
+    /// Like [`lock`](Self::lock). A position that is locked again keeps its token, unless it gets a
+    /// stronger mode or the transaction has locked a range since.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock_range`](Self::lock_range).
+    pub fn lock_at<'t>(&'t mut self, space: &Space, position: u64, mode: Mode) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::Number(position), mode))
+    }
+
+    /// Waits until a range of positions can be locked in that mode, and locks it: against other
+    /// ranges that overlap, and against all positions in it, whether they are in use or not.
+    ///
+    /// Returns a [`SpaceLock`]: `.await` it, or block with [`SpaceLock::wait`]. It resolves to a
+    /// new fencing token. The transaction itself still locks positions and ranges in it as it
+    /// likes.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Self::lock), [`NotInSpace`](AcquireError::NotInSpace),
+    /// [`BackwardsRange`](AcquireError::BackwardsRange) and
+    /// [`AcrossShards`](AcquireError::AcrossShards). No lock of a space waits for capacity under
+    /// [`max_keys`](crate::Builder::max_keys).
+    pub fn lock_range<'t>(
+        &'t mut self,
+        space: &Space,
+        range: impl RangeBounds<u64>,
+        mode: Mode,
+    ) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::numbers(&range), mode))
+    }
+
+    /// Like [`lock_at`](Self::lock_at), for a byte string.
+    pub fn lock_bytes<'t>(
+        &'t mut self,
+        space: &Space,
+        position: impl AsRef<[u8]>,
+        mode: Mode,
+    ) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::string(position.as_ref()), mode))
+    }
+
+    /// Like [`lock_range`](Self::lock_range), for byte strings.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let (names, ttl) = (locks.space("users by name"), Duration::from_secs(10));
+    /// let mut scan = locks.transaction(1, ttl);
+    /// scan.lock_byte_range(&names, "a".."m", Mode::Shared).wait()?;
+    /// let mut insert = locks.transaction(2, ttl);
+    /// assert!(insert.try_lock_bytes(&names, "linus", Mode::Exclusive).is_err());
+    /// insert.try_lock_bytes(&names, "m", Mode::Exclusive)?;
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    pub fn lock_byte_range<'t>(
+        &'t mut self,
+        space: &Space,
+        range: impl ByteRange,
+        mode: Mode,
+    ) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::strings(&range), mode))
+    }
+
+    /// Locks a position of a space now, or returns why that is not possible, like
+    /// [`try_lock`](Self::try_lock).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock_range`](Self::try_lock_range).
+    pub fn try_lock_at(
+        &mut self,
+        space: &Space,
+        position: u64,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::Number(position), mode)
+            .answer_now_slow()
+    }
+
+    /// Locks a range of positions now, or returns why that is not possible, like
+    /// [`try_lock`](Self::try_lock).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Self::try_lock) and of [`lock_range`](Self::lock_range). The lease in
+    /// the way may be a position or a range.
+    pub fn try_lock_range(
+        &mut self,
+        space: &Space,
+        range: impl RangeBounds<u64>,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::numbers(&range), mode)
+            .answer_now_slow()
+    }
+
+    /// Like [`try_lock_at`](Self::try_lock_at), for a byte string.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn try_lock_bytes(
+        &mut self,
+        space: &Space,
+        position: impl AsRef<[u8]>,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::string(position.as_ref()), mode)
+            .answer_now_slow()
+    }
+
+    /// Like [`try_lock_range`](Self::try_lock_range), for byte strings.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn try_lock_byte_range(
+        &mut self,
+        space: &Space,
+        range: impl ByteRange,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::strings(&range), mode)
+            .answer_now_slow()
+    }
+
     /// Returns the token for a write to a position of a space: the newest of the transaction's
     /// locks there. Pass a number as its `to_be_bytes()`. Takes time in the number of its locks.
     /// A lock that is over has no token.
@@ -309,139 +444,6 @@ impl Transaction<'_> {
             mode,
             Some(Target::InSpace(asked)),
         )
-    }
-
-    /// Locks a position of a space now, or returns why that is not possible, like
-    /// [`try_lock`](Self::try_lock).
-    ///
-    /// # Errors
-    ///
-    /// Those of [`try_lock_range`](Self::try_lock_range).
-    pub fn try_lock_at(
-        &mut self,
-        space: &Space,
-        position: u64,
-        mode: Mode,
-    ) -> Result<FencingToken, AcquireError> {
-        self.ask_in(space, Shape::Number(position), mode)
-            .answer_now_slow()
-    }
-
-    /// Waits until a position of a space can be locked in that mode, and locks it.
-    ///
-    /// Like [`lock`](Self::lock). A position that is locked again keeps its token, unless it gets a
-    /// stronger mode or the transaction has locked a range since.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`lock_range`](Self::lock_range).
-    pub fn lock_at<'t>(&'t mut self, space: &Space, position: u64, mode: Mode) -> SpaceLock<'t> {
-        SpaceLock(self.ask_in(space, Shape::Number(position), mode))
-    }
-
-    /// Locks a range of positions now, or returns why that is not possible, like
-    /// [`try_lock`](Self::try_lock).
-    ///
-    /// # Errors
-    ///
-    /// Those of [`try_lock`](Self::try_lock) and of [`lock_range`](Self::lock_range). The lease in
-    /// the way may be a position or a range.
-    pub fn try_lock_range(
-        &mut self,
-        space: &Space,
-        range: impl RangeBounds<u64>,
-        mode: Mode,
-    ) -> Result<FencingToken, AcquireError> {
-        self.ask_in(space, Shape::numbers(&range), mode)
-            .answer_now_slow()
-    }
-
-    /// Waits until a range of positions can be locked in that mode, and locks it: against other
-    /// ranges that overlap, and against all positions in it, whether they are in use or not.
-    ///
-    /// Returns a [`SpaceLock`]: `.await` it, or block with [`SpaceLock::wait`]. It resolves to a
-    /// new fencing token. The transaction itself still locks positions and ranges in it as it
-    /// likes.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`lock`](Self::lock), [`NotInSpace`](AcquireError::NotInSpace),
-    /// [`BackwardsRange`](AcquireError::BackwardsRange) and
-    /// [`AcrossShards`](AcquireError::AcrossShards). No lock of a space waits for capacity under
-    /// [`max_keys`](crate::Builder::max_keys).
-    pub fn lock_range<'t>(
-        &'t mut self,
-        space: &Space,
-        range: impl RangeBounds<u64>,
-        mode: Mode,
-    ) -> SpaceLock<'t> {
-        SpaceLock(self.ask_in(space, Shape::numbers(&range), mode))
-    }
-
-    /// Like [`try_lock_at`](Self::try_lock_at), for a byte string.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub fn try_lock_bytes(
-        &mut self,
-        space: &Space,
-        position: impl AsRef<[u8]>,
-        mode: Mode,
-    ) -> Result<FencingToken, AcquireError> {
-        self.ask_in(space, Shape::string(position.as_ref()), mode)
-            .answer_now_slow()
-    }
-
-    /// Like [`lock_at`](Self::lock_at), for a byte string.
-    pub fn lock_bytes<'t>(
-        &'t mut self,
-        space: &Space,
-        position: impl AsRef<[u8]>,
-        mode: Mode,
-    ) -> SpaceLock<'t> {
-        SpaceLock(self.ask_in(space, Shape::string(position.as_ref()), mode))
-    }
-
-    /// Like [`try_lock_range`](Self::try_lock_range), for byte strings.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub fn try_lock_byte_range(
-        &mut self,
-        space: &Space,
-        range: impl ByteRange,
-        mode: Mode,
-    ) -> Result<FencingToken, AcquireError> {
-        self.ask_in(space, Shape::strings(&range), mode)
-            .answer_now_slow()
-    }
-
-    /// Like [`lock_range`](Self::lock_range), for byte strings.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{LockManager, Mode};
-    ///
-    /// let locks = LockManager::new();
-    /// let (names, ttl) = (locks.space("users by name"), Duration::from_secs(10));
-    /// let mut scan = locks.transaction(1, ttl);
-    /// scan.lock_byte_range(&names, "a".."m", Mode::Shared).wait()?;
-    /// let mut insert = locks.transaction(2, ttl);
-    /// assert!(insert.try_lock_bytes(&names, "linus", Mode::Exclusive).is_err());
-    /// insert.try_lock_bytes(&names, "m", Mode::Exclusive)?;
-    /// # Ok::<(), tenure::AcquireError>(())
-    /// ```
-    pub fn lock_byte_range<'t>(
-        &'t mut self,
-        space: &Space,
-        range: impl ByteRange,
-        mode: Mode,
-    ) -> SpaceLock<'t> {
-        SpaceLock(self.ask_in(space, Shape::strings(&range), mode))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Releasing many leases at once.
 
-use std::{iter, mem, ptr};
+use std::{mem, ptr};
 
 use super::Lease;
 use super::distributed::{Release, unreleased};
@@ -10,99 +10,11 @@ use crate::manager::remote::Wait;
 use crate::types::{Tick, Timestamp};
 
 impl<'m> Lease<'m> {
-    /// Releases many leases. The answers are those of single calls of [`release`](Self::release),
-    /// in the order of the leases.
-    ///
-    /// Faster than single calls in a large table. Dropping a vector of guards releases them too,
-    /// one by one.
-    ///
-    /// # Cost
-    ///
-    /// One compare-and-swap for each lease, and lock-free, as with single calls. The clock is read
-    /// once for 32 leases. In a small table with the default clock this makes single calls.
-    ///
-    /// The gain is in memory latency, as with
-    /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been held
-    /// so long that they have left the processor's caches. It needs leases of one manager at a
-    /// time; if the leases of several managers are mixed, they are released one by one. The
-    /// returned vector costs one allocation, which [`release_many_into`](Self::release_many_into)
-    /// avoids.
-    ///
-    /// # Errors
-    ///
-    /// For each lease, the errors of [`release`](Self::release).
-    ///
-    /// # Panics
-    ///
-    /// Does not panic by itself. If the iterator panics, the leases that it has returned are
-    /// released.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{Lease, LockManager};
-    ///
-    /// let locks = LockManager::new();
-    /// let answers = locks.try_acquire_many(1..=100, 1, Duration::from_secs(10));
-    /// let leases: Vec<Lease> = answers.into_iter().collect::<Result<_, _>>()?;
-    /// assert!(Lease::release_many(leases).iter().all(Result::is_ok));
-    /// assert!(locks.is_empty());
-    /// # Ok::<(), tenure::AcquireError>(())
-    /// ```
-    pub fn release_many(
-        leases: impl IntoIterator<Item = Lease<'m>>,
-    ) -> Vec<Result<(), ReleaseError>> {
-        let leases = leases.into_iter();
-        let mut answers = Vec::with_capacity(leases.size_hint().0);
-        Self::release_many_into(leases, &mut answers);
-        answers
-    }
-
-    /// Releases many leases like [`release_many`](Self::release_many), and appends the answers to
-    /// `answers`.
-    ///
-    /// Reusing one vector avoids the allocation.
-    ///
-    /// # Errors
-    ///
-    /// For each lease, the errors of [`release`](Self::release), in `answers`.
-    ///
-    /// # Panics
-    ///
-    /// Does not panic by itself. If the iterator panics, the leases that it has returned are
-    /// released.
-    ///
-    /// # Examples
-    ///
-    /// See [`try_acquire_many_into`](crate::LockManager::try_acquire_many_into).
-    #[inline]
-    pub fn release_many_into(
-        leases: impl IntoIterator<Item = Lease<'m>>,
-        answers: &mut Vec<Result<(), ReleaseError>>,
-    ) {
-        let mut leases = leases.into_iter();
-        let Some(first) = leases.next() else {
-            return;
-        };
-        if first.engine.get().shards().has_exported() || first.engine.get().coordinator().is_some()
-        {
-            Self::release_on_node(iter::once(first).chain(leases), answers);
-        } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
-            answers.push(first.release());
-            for lease in &mut leases {
-                answers.push(lease.release());
-            }
-        } else {
-            Self::release_chunks(iter::once(first).chain(leases), answers);
-        }
-    }
-
     /// Some of the leases may be coordinated, or have left their node. All calls are sent before
     /// the first wait, so they share a round trip.
     #[cold]
     #[inline(never)]
-    fn release_on_node(
+    pub(super) fn release_on_node(
         leases: impl Iterator<Item = Lease<'m>>,
         answers: &mut Vec<Result<(), ReleaseError>>,
     ) {
@@ -127,7 +39,7 @@ impl<'m> Lease<'m> {
     }
 
     #[inline(never)]
-    fn release_chunks(
+    pub(super) fn release_chunks(
         mut leases: impl Iterator<Item = Lease<'m>>,
         answers: &mut Vec<Result<(), ReleaseError>>,
     ) {

@@ -8,13 +8,12 @@ use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{Calling, Confirmed, FIRST_GUARD, RemoteGuard};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, ReleaseFailure};
-use crate::error::{DurableError, ReleaseError, RenewError};
+use crate::error::{ReleaseError, RenewError};
 use crate::manager::coordinated;
-use crate::manager::durable::Durable;
 use crate::manager::remote::{Wait, blocking, confirmed_until};
 use crate::queue::LockName;
 use crate::sync::Arc;
-use crate::table::{FIRST_HOLD, Handle, Wide};
+use crate::table::{Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 impl Lease<'_> {
@@ -44,7 +43,7 @@ impl Lease<'_> {
         self.engine.get().time.tick_of(time)
     }
 
-    fn lock_name(&self) -> LockName {
+    pub(super) fn lock_name(&self) -> LockName {
         (self.key(), self.token)
     }
 
@@ -152,7 +151,7 @@ impl Lease<'_> {
         Ok(self.engine.get().time.start_of(until?))
     }
 
-    async fn renew_remote(&self, ttl: Duration, wait: Wait) -> Result<Tick, RenewError> {
+    pub(super) async fn renew_remote(&self, ttl: Duration, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let token = self.token();
         engine
@@ -215,83 +214,6 @@ impl Lease<'_> {
             self.key(),
             token,
         ))
-    }
-}
-
-/// # In async code on a node
-impl Lease<'_> {
-    /// Like [`renew`](Self::renew), but awaits the answer on a
-    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any time. A call that was polled continues.
-    pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        if self.engine.is_closed() {
-            return Err(RenewError::Closed);
-        }
-        let until = match self.renew_here(ttl) {
-            Some(until) => until,
-            None => self.renew_remote(ttl, Wait::Yield).await,
-        };
-        Ok(self.engine.get().time.start_of(until?))
-    }
-
-    /// Like [`downgrade`](Self::downgrade), but awaits the answer on a
-    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    ///
-    /// # Cancel safety
-    ///
-    /// A call that was polled continues, so rely on the shared mode only.
-    pub async fn downgrade_async(&mut self) -> Result<(), RenewError> {
-        self.downgrade_with(Wait::Yield).await
-    }
-
-    /// Like [`release`](Self::release), but awaits the answer on a
-    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping it is like dropping the guard.
-    pub async fn release_async(mut self) -> Result<(), ReleaseError> {
-        self.begin_release()
-            .result(self.engine.get(), Wait::Yield)
-            .await
-    }
-
-    /// Waits until the lease is durable in the journal of its shard, as it is now.
-    ///
-    /// Await the result, or call its `wait`. It gives the time until which the lease is safe,
-    /// whichever node fails.
-    pub fn durable(&self) -> Durable {
-        let engine = self.engine.get();
-        if let Some(guard) = self.coordinated() {
-            return Durable::coordinated(engine, guard.confirm());
-        }
-
-        // One that is over or has left has no deadline here. The journal answers for it.
-        let deadline = engine
-            .shards()
-            .for_holder(self.key(), || self.current_deadline());
-        // The journal would answer for the other holds of the lease.
-        if deadline == Some(None) && self.hold() != FIRST_HOLD {
-            let token = self.token();
-            return Durable::of(engine, Err(DurableError::Lost { token }));
-        }
-        let deadline = deadline.flatten().unwrap_or(Tick::ENDLESS);
-        Durable::new(engine, &[self.lock_name()], deadline)
     }
 }
 

@@ -7,71 +7,10 @@ use super::Session;
 use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{Coordination, SessionOp};
 use crate::engine::ticks::BadTtl;
-use crate::error::{DurableError, SessionError};
+use crate::error::SessionError;
 use crate::manager::coordinated;
-use crate::manager::durable::Durable;
 use crate::manager::remote::{Wait, blocking};
-use crate::routing::ShardState;
-use crate::types::{FencingToken, Key, Tick, Timestamp};
-
-/// # On a node
-impl Session<'_> {
-    /// Waits until the session's leases are durable in the journals of their shards, with its last
-    /// heartbeat. Takes time in their number.
-    ///
-    /// Fails with `NotServed` if a lease has [left](Self::take_moved) the node.
-    pub fn durable(&self) -> Durable {
-        if let Some(coordinator) = self.coordinator() {
-            return Durable::coordinated(
-                self.engine.get(),
-                coordinator.on_session(&self.core, SessionOp::Check),
-            );
-        }
-
-        let engine = self.engine.get();
-        let book = self.core.book.lock();
-        let mut leases = book.all_leases();
-        let moved = book.moved.clone();
-        drop(book);
-        if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
-            return Durable::of(engine, Err(DurableError::SessionOver));
-        }
-        // One that has moved here is not taken off the list by its release.
-        leases.retain(|&(key, token)| {
-            !moved.contains(&(key, token))
-                || engine
-                    .leases()
-                    .owned_until(&engine.name(key, token))
-                    .is_some()
-                || engine.shards().is_exported(key)
-        });
-        Durable::new(engine, &leases, self.core.deadline())
-    }
-
-    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
-    /// and forgets them.
-    ///
-    /// Each is a lease of its own on its next node, and lasts as long as the session did at the
-    /// export. Renew and release it there by its token. Until this call, the session is not
-    /// [live](Self::is_live), and [`keep_alive`](Self::keep_alive) fails. A
-    /// [coordinating](crate::node::NodeBuilder::coordinating) node does not need this call.
-    #[must_use]
-    pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
-        let shards = self.engine.get().shards();
-        let mut moved = self.core.moved();
-        moved.retain(|&(key, _)| {
-            shards
-                .refusal(key)
-                .is_some_and(|refusal| refusal.state == ShardState::Closed)
-        });
-        let mut book = self.core.book.lock();
-        moved.retain(|lease| book.moved.remove(lease));
-        moved
-            .into_iter()
-            .map(|(key, token)| (key, FencingToken::granted(token)))
-            .collect()
-    }
-}
+use crate::types::{Tick, Timestamp};
 
 impl Session<'_> {
     #[inline]

@@ -89,140 +89,10 @@ impl ClusterBuilder {
             token_reserve: None,
         }
     }
+}
 
-    /// Sets the *term* of a member's authority lease: how long it keeps its shards without reaching
-    /// the store, from 10 ms to a day. Default: 10 s.
-    ///
-    /// The shards of a dead member are not served for this long, unless the others can
-    /// [evict](super#evictions) it. Members may have different terms, so a rolling restart changes
-    /// the term. Meanwhile, a failover without a journal takes up to twice the longer one.
-    pub fn term(mut self, term: Duration) -> Self {
-        self.term = term;
-        self
-    }
-
-    /// Makes the others wait for this member's whole term when it fails, and never
-    /// [evict](super#evictions) it.
-    ///
-    /// Choose it if your program takes [`Cluster::routes`] or [`Cluster::owner_of`] as proof that
-    /// it alone has a shard, and has no [`hooks`](Self::hooks). It also keeps the shards on a
-    /// member that is paused for less than a term.
-    pub fn wait_for_term(mut self) -> Self {
-        self.waits_for_term = true;
-        self
-    }
-
-    /// Sets how long before the end of its session the node stops granting leases. Default: a tenth
-    /// of the term.
-    ///
-    /// It must be less than half of the term. It has to cover the difference that the clocks of the
-    /// node and of the store can build up in one term.
-    pub fn margin(mut self, margin: Duration) -> Self {
-        self.margin = Some(margin);
-        self
-    }
-
-    /// Sets the number of equal shards of a new cluster. Only the first member's choice counts.
-    ///
-    /// Default: 64, or the number of slots if that is less. Under [`Routing::Ranges`] it is one
-    /// shard, and more need [`spans`](Self::spans).
-    pub fn shards(mut self, count: u32) -> Self {
-        self.shards = Shards::Count(count);
-        self
-    }
-
-    /// Sets the shards of a new cluster. Only the first member's choice counts. A gap between spans
-    /// is never served.
-    pub fn spans(mut self, spans: impl IntoIterator<Item = impl Into<Span>>) -> Self {
-        self.shards = Shards::Spans(spans.into_iter().map(Into::into).collect());
-        self
-    }
-
-    /// Sets the epoch at which the shards of a new cluster begin. Default: 1.
-    ///
-    /// Tokens are then above those of all lower epochs. After the loss of a store, call
-    /// [`recover`](Self::recover), which also waits for the locks that are still held.
-    pub fn first_epoch(mut self, epoch: u64) -> Self {
-        self.first_epoch = Epoch(epoch);
-        self
-    }
-
-    /// Sets how long [`join`](Self::join) keeps trying while the store is unavailable. Default: 30
-    /// s.
-    pub fn join_timeout(mut self, timeout: Duration) -> Self {
-        self.join_timeout = timeout;
-        self
-    }
-
-    /// Sets how long [`Cluster::leave`] waits, before it fails with [`ClusterError::TimedOut`].
-    /// Default: 10 s.
-    ///
-    /// Keep it below the time after which your supervisor kills the process. Raise it for slow
-    /// [hooks](Self::hooks), or millions of locks.
-    pub fn leave_timeout(mut self, timeout: Duration) -> Self {
-        self.leave_timeout = timeout;
-        self
-    }
-
-    /// Selects the default of a new cluster: a [journal](super#the-journal), which keeps its locks
-    /// through a crash.
-    ///
-    /// With this call, the member refuses an existing cluster that has none, with
-    /// [`ClusterError::OtherJournal`]. Without it, the member follows the cluster.
-    pub fn with_journal(mut self) -> Self {
-        self.has_journal = Some(true);
-        self
-    }
-
-    /// Makes a new cluster without a [journal](super#the-journal), so that no lock waits for the
-    /// store. **When a member crashes, its locks are lost.**
-    ///
-    /// No holder is given a deadline beyond the term of its key's member. So a key still has one
-    /// holder, unless the store ends a session early: then it can have two for the rest of that
-    /// term. Tokens rise in any case.
-    ///
-    /// The member refuses an existing cluster that has a journal, with
-    /// [`ClusterError::OtherJournal`]. Give the option to all members that may be the first. For
-    /// lock-free grants, also choose [`NodeBuilder::grant_before_durable`].
-    pub fn lose_locks_on_crash(mut self) -> Self {
-        self.has_journal = Some(false);
-        self
-    }
-
-    /// Makes a member that takes no shard. It knows the routes, and may move, split and merge the
-    /// shards of the others.
-    ///
-    /// No member calls it, so it joins without a transport too. Its own calls about locks then fail
-    /// with [`NotForwarding`](crate::AcquireError::NotForwarding). A program that only takes locks
-    /// is better off as a [client](crate::manual::network), which needs no store.
-    pub fn routes_only(mut self) -> Self {
-        self.only_routes = true;
-        self
-    }
-
-    /// Says that your own protocol brings calls to this member, at its address. The cluster then
-    /// carries none, unless the member also [listens](crate::manual::network).
-    ///
-    /// Your protocol can do that in two ways:
-    ///
-    /// - It carries the node's messages. Call [`Node::forward_with`] on [`Cluster::node`], and send
-    ///   each call to the address that [`Routes::find`](super::Routes::find) has for its span.
-    ///   There, pass it to [`Node::receive_with`].
-    /// - It takes each request to the [owner](Cluster::owner_of) of its key, which grants the lock.
-    ///   For the key of another member, a node that coordinates says `NotForwarding`, and one that
-    ///   [does not](NodeBuilder::grant_before_durable) says `NotServed`.
-    pub fn own_transport(mut self) -> Self {
-        self.has_own_transport = true;
-        self
-    }
-
-    /// Makes the member wait for these [`Hooks`] before it hands a shard over, and before it serves
-    /// one.
-    pub fn hooks(mut self, hooks: &Hooks) -> Self {
-        self.hooks = Some(hooks.clone());
-        self
-    }
-
+/// # Joining
+impl ClusterBuilder {
     /// Makes the member listen at its address, such as `10.0.0.1:7000`, and publish that in the
     /// store. Needs the feature `network`.
     ///
@@ -291,7 +161,152 @@ impl ClusterBuilder {
             Pending::ready(Err(error))
         })
     }
+}
 
+/// # Times
+impl ClusterBuilder {
+    /// Sets the *term* of a member's authority lease: how long it keeps its shards without reaching
+    /// the store, from 10 ms to a day. Default: 10 s.
+    ///
+    /// The shards of a dead member are not served for this long, unless the others can
+    /// [evict](super#evictions) it. Members may have different terms, so a rolling restart changes
+    /// the term. Meanwhile, a failover without a journal takes up to twice the longer one.
+    pub fn term(mut self, term: Duration) -> Self {
+        self.term = term;
+        self
+    }
+
+    /// Sets how long before the end of its session the node stops granting leases. Default: a tenth
+    /// of the term.
+    ///
+    /// It must be less than half of the term. It has to cover the difference that the clocks of the
+    /// node and of the store can build up in one term.
+    pub fn margin(mut self, margin: Duration) -> Self {
+        self.margin = Some(margin);
+        self
+    }
+
+    /// Makes the others wait for this member's whole term when it fails, and never
+    /// [evict](super#evictions) it.
+    ///
+    /// Choose it if your program takes [`Cluster::routes`] or [`Cluster::owner_of`] as proof that
+    /// it alone has a shard, and has no [`hooks`](Self::hooks). It also keeps the shards on a
+    /// member that is paused for less than a term.
+    pub fn wait_for_term(mut self) -> Self {
+        self.waits_for_term = true;
+        self
+    }
+
+    /// Sets how long [`join`](Self::join) keeps trying while the store is unavailable. Default: 30
+    /// s.
+    pub fn join_timeout(mut self, timeout: Duration) -> Self {
+        self.join_timeout = timeout;
+        self
+    }
+
+    /// Sets how long [`Cluster::leave`] waits, before it fails with [`ClusterError::TimedOut`].
+    /// Default: 10 s.
+    ///
+    /// Keep it below the time after which your supervisor kills the process. Raise it for slow
+    /// [hooks](Self::hooks), or millions of locks.
+    pub fn leave_timeout(mut self, timeout: Duration) -> Self {
+        self.leave_timeout = timeout;
+        self
+    }
+}
+
+/// # A new cluster
+impl ClusterBuilder {
+    /// Sets the number of equal shards of a new cluster. Only the first member's choice counts.
+    ///
+    /// Default: 64, or the number of slots if that is less. Under [`Routing::Ranges`] it is one
+    /// shard, and more need [`spans`](Self::spans).
+    pub fn shards(mut self, count: u32) -> Self {
+        self.shards = Shards::Count(count);
+        self
+    }
+
+    /// Sets the shards of a new cluster. Only the first member's choice counts. A gap between spans
+    /// is never served.
+    pub fn spans(mut self, spans: impl IntoIterator<Item = impl Into<Span>>) -> Self {
+        self.shards = Shards::Spans(spans.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Sets the epoch at which the shards of a new cluster begin. Default: 1.
+    ///
+    /// Tokens are then above those of all lower epochs. After the loss of a store, call
+    /// [`recover`](Self::recover), which also waits for the locks that are still held.
+    pub fn first_epoch(mut self, epoch: u64) -> Self {
+        self.first_epoch = Epoch(epoch);
+        self
+    }
+
+    /// Selects the default of a new cluster: a [journal](super#the-journal), which keeps its locks
+    /// through a crash.
+    ///
+    /// With this call, the member refuses an existing cluster that has none, with
+    /// [`ClusterError::OtherJournal`]. Without it, the member follows the cluster.
+    pub fn with_journal(mut self) -> Self {
+        self.has_journal = Some(true);
+        self
+    }
+
+    /// Makes a new cluster without a [journal](super#the-journal), so that no lock waits for the
+    /// store. **When a member crashes, its locks are lost.**
+    ///
+    /// No holder is given a deadline beyond the term of its key's member. So a key still has one
+    /// holder, unless the store ends a session early: then it can have two for the rest of that
+    /// term. Tokens rise in any case.
+    ///
+    /// The member refuses an existing cluster that has a journal, with
+    /// [`ClusterError::OtherJournal`]. Give the option to all members that may be the first. For
+    /// lock-free grants, also choose [`NodeBuilder::grant_before_durable`].
+    pub fn lose_locks_on_crash(mut self) -> Self {
+        self.has_journal = Some(false);
+        self
+    }
+}
+
+/// # Your own protocol and state
+impl ClusterBuilder {
+    /// Says that your own protocol brings calls to this member, at its address. The cluster then
+    /// carries none, unless the member also [listens](crate::manual::network).
+    ///
+    /// Your protocol can do that in two ways:
+    ///
+    /// - It carries the node's messages. Call [`Node::forward_with`] on [`Cluster::node`], and send
+    ///   each call to the address that [`Routes::find`](super::Routes::find) has for its span.
+    ///   There, pass it to [`Node::receive_with`].
+    /// - It takes each request to the [owner](Cluster::owner_of) of its key, which grants the lock.
+    ///   For the key of another member, a node that coordinates says `NotForwarding`, and one that
+    ///   [does not](NodeBuilder::grant_before_durable) says `NotServed`.
+    pub fn own_transport(mut self) -> Self {
+        self.has_own_transport = true;
+        self
+    }
+
+    /// Makes a member that takes no shard. It knows the routes, and may move, split and merge the
+    /// shards of the others.
+    ///
+    /// No member calls it, so it joins without a transport too. Its own calls about locks then fail
+    /// with [`NotForwarding`](crate::AcquireError::NotForwarding). A program that only takes locks
+    /// is better off as a [client](crate::manual::network), which needs no store.
+    pub fn routes_only(mut self) -> Self {
+        self.only_routes = true;
+        self
+    }
+
+    /// Makes the member wait for these [`Hooks`] before it hands a shard over, and before it serves
+    /// one.
+    pub fn hooks(mut self, hooks: &Hooks) -> Self {
+        self.hooks = Some(hooks.clone());
+        self
+    }
+}
+
+/// # After a loss of the store's data
+impl ClusterBuilder {
     /// Makes a store usable again that has lost data: it was restored from a backup, or is empty.
     /// **It stops all members, and ends all locks.** Call it once, with the options of a member.
     ///

@@ -46,7 +46,10 @@ impl GroupBuilder {
             tokens_above: None,
         }
     }
+}
 
+/// # Joining
+impl GroupBuilder {
     /// Sets the addresses of the members, each as that member gives its own. The list may include
     /// this member. Default: none, for a member alone.
     ///
@@ -56,33 +59,6 @@ impl GroupBuilder {
     pub fn peers(mut self, addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         let addresses = addresses.into_iter().take(MOST_PEERS + 1);
         self.peers = addresses.map(|one| one.as_ref().to_owned()).collect();
-        self
-    }
-
-    /// Sets the time without a heartbeat after which the others replace a leader, from 100 ms to 10
-    /// minutes. Default: 900 ms. If its connections have ended too, they wait about half as long.
-    ///
-    /// A ninth of it is the interval of heartbeats. It grows by itself on slow links. Give all
-    /// members the same. No value is unsafe.
-    pub fn election_timeout(mut self, timeout: Duration) -> Self {
-        self.timeouts.election = timeout;
-        self
-    }
-
-    /// Sets how long [`join`](Self::join) waits for the other members. Default: a minute.
-    /// `Duration::MAX` sets no limit. A member that is catching up waits on.
-    pub fn join_timeout(mut self, timeout: Duration) -> Self {
-        self.join_timeout = timeout;
-        self
-    }
-
-    /// Makes [`recover`](Self::recover) continue above that token. Pass the highest one that any of
-    /// your resources has seen.
-    ///
-    /// A directory that is empty or damaged needs this. So does a backup that is older than the
-    /// last recovery, or than 10,000 changes of the leader.
-    pub fn tokens_above(mut self, token: u64) -> Self {
-        self.tokens_above = Some(token);
         self
     }
 
@@ -121,7 +97,30 @@ impl GroupBuilder {
         };
         begin().unwrap_or_else(Pending::failed)
     }
+}
 
+/// # Times
+impl GroupBuilder {
+    /// Sets how long [`join`](Self::join) waits for the other members. Default: a minute.
+    /// `Duration::MAX` sets no limit. A member that is catching up waits on.
+    pub fn join_timeout(mut self, timeout: Duration) -> Self {
+        self.join_timeout = timeout;
+        self
+    }
+
+    /// Sets the time without a heartbeat after which the others replace a leader, from 100 ms to 10
+    /// minutes. Default: 900 ms. If its connections have ended too, they wait about half as long.
+    ///
+    /// A ninth of it is the interval of heartbeats. It grows by itself on slow links. Give all
+    /// members the same. No value is unsafe.
+    pub fn election_timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.election = timeout;
+        self
+    }
+}
+
+/// # After the loss of a majority
+impl GroupBuilder {
     /// Makes a new group of this member's directory, after a majority has lost its disks or was
     /// restored from backups. Call it in place of [`join`](Self::join), once, on one member.
     ///
@@ -180,5 +179,15 @@ impl GroupBuilder {
             crash: CancellationToken::new(),
         };
         Ok((node.build()?, settings))
+    }
+
+    /// Makes [`recover`](Self::recover) continue above that token. Pass the highest one that any of
+    /// your resources has seen.
+    ///
+    /// A directory that is empty or damaged needs this. So does a backup that is older than the
+    /// last recovery, or than 10,000 changes of the leader.
+    pub fn tokens_above(mut self, token: u64) -> Self {
+        self.tokens_above = Some(token);
+        self
     }
 }

@@ -38,16 +38,6 @@ struct Idle {
 }
 
 impl Job {
-    /// Returns a request for the next run that this caller has to do. Await it, block on it, or try
-    /// it once, like an [`Acquire`](crate::Acquire).
-    pub fn next_run(&self) -> NextRun {
-        let job = self.clone();
-        NextRun {
-            job: self.clone(),
-            waiting: Some(Box::pin(async move { job.await_run().await })),
-        }
-    }
-
     async fn await_run(&self) -> Result<Run, JobError> {
         loop {
             let idle = match self.look(Wait::Yield).await {
@@ -193,6 +183,13 @@ pub struct NextRun {
 }
 
 impl NextRun {
+    pub(super) fn new(job: Job) -> Self {
+        Self {
+            job: job.clone(),
+            waiting: Some(Box::pin(async move { job.await_run().await })),
+        }
+    }
+
     /// Blocks the thread until this caller has a run.
     ///
     /// # Errors

@@ -77,6 +77,7 @@ const FIND_WITH_FINGERPRINT: &str =
 const FINISH_IF_BEGUN: &str = "\
 UPDATE once_outcomes SET outcome = $4 WHERE name = $1 AND key = $2 AND token = $3";
 
+/// # With outcomes in PostgreSQL
 #[cfg(feature = "postgres")]
 impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// Runs the operation in a transaction that also keeps its outcome, in the table

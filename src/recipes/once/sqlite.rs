@@ -67,20 +67,9 @@ pub fn add_fingerprint(connection: &Connection) -> Result<(), Error> {
     }
 }
 
+/// # With outcomes in SQLite
 #[cfg(feature = "sqlite")]
 impl<T: FromSql + ToSql> Once<T> {
-    /// Lets the operations of [`run_in_sqlite`](Self::run_in_sqlite) use `SAVEPOINT`, `DROP TABLE`
-    /// and `DROP INDEX`. Needs the feature `sqlite`.
-    ///
-    /// A rollback is still detected, and no outcome is kept. But if the operation continues after
-    /// it, SQLite commits its further writes, and does so again at each retry. So let the operation
-    /// return the errors of its statements.
-    #[must_use]
-    pub fn allow_savepoints(mut self) -> Self {
-        self.allows_savepoints = true;
-        self
-    }
-
     /// Runs the operation in a transaction that also keeps its outcome, in the table
     /// [`CREATE_TABLE`]. Needs the feature `sqlite`.
     ///
@@ -213,6 +202,18 @@ impl<T: FromSql + ToSql> Once<T> {
         row.get(0)
             .map(Some)
             .map_err(|error| OnceError::Unreadable(E::from(error)))
+    }
+
+    /// Lets the operations of [`run_in_sqlite`](Self::run_in_sqlite) use `SAVEPOINT`, `DROP TABLE`
+    /// and `DROP INDEX`. Needs the feature `sqlite`.
+    ///
+    /// A rollback is still detected, and no outcome is kept. But if the operation continues after
+    /// it, SQLite commits its further writes, and does so again at each retry. So let the operation
+    /// return the errors of its statements.
+    #[must_use]
+    pub fn allow_savepoints(mut self) -> Self {
+        self.allows_savepoints = true;
+        self
     }
 }
 

@@ -13,35 +13,6 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 type Answer<N> = Result<QuorumLease<N>, QuorumError>;
 
 impl<N: Node> Quorum<N> {
-    /// Returns a request for the lock of that name. Await it, block on it, or try it once, like an
-    /// [`Acquire`](crate::Acquire).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::LockManager;
-    /// use tenure::recipes::{Quorum, QuorumError};
-    ///
-    /// let quorum = Quorum::new((0..3).map(|_| LockManager::new()));
-    /// let ttl = Duration::from_secs(60);
-    /// let first = quorum.request("report", ttl).wait()?;
-    /// let second = quorum.request("report", ttl).wait_timeout(Duration::from_millis(10));
-    /// assert_eq!(second.err(), Some(QuorumError::TimedOut));
-    /// first.release().wait();
-    /// # Ok::<(), QuorumError>(())
-    /// ```
-    pub fn request(&self, name: impl Into<Vec<u8>>, ttl: Duration) -> QuorumRequest<'_, N> {
-        let mut request = QuorumRequest {
-            quorum: self,
-            name: name.into(),
-            ttl,
-            waiting: None,
-        };
-        request.waiting = Some(request.until(None));
-        request
-    }
-
     /// Asks for the lock until it is granted, or until the `limit`. `pause` returns `false` if it
     /// can't wait.
     pub(super) async fn claim_until<S: Future<Output = bool>>(
@@ -101,6 +72,17 @@ pub struct QuorumRequest<'q, N> {
 }
 
 impl<'q, N: Node> QuorumRequest<'q, N> {
+    pub(super) fn new(quorum: &'q Quorum<N>, name: Vec<u8>, ttl: Duration) -> Self {
+        let mut request = Self {
+            quorum,
+            name,
+            ttl,
+            waiting: None,
+        };
+        request.waiting = Some(request.until(None));
+        request
+    }
+
     fn until(&self, limit: Option<Instant>) -> Asking<'q, Answer<N>> {
         let quorum = self.quorum;
         let pause = move |length| {

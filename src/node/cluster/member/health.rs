@@ -8,58 +8,14 @@ use crate::Timestamp;
 use crate::engine::Engine;
 use crate::node::cluster::map::record::{MapRecord, ShardPhase};
 use crate::node::cluster::map::{Map, MemberFitness, Membership};
-use crate::node::cluster::{Cluster, ClusterError, SessionId, Status, StoreError};
+use crate::node::cluster::{ClusterError, SessionId, StoreError};
 use crate::node::pacing::LastCommit;
 use crate::node::telemetry::{
     MapCounts, ReportedStatus, SampleSource, ShardMovement, StoreFailure, Telemetry,
 };
 
-impl Cluster {
-    /// Says why the member can't serve its callers within `limit`. It asks no store. Use it for a
-    /// readiness check or an alert: a restart does not make the store faster.
-    ///
-    /// # Errors
-    ///
-    /// - The reason why the member has [stopped](Status::Stopped).
-    /// - [`ClusterError::NoTerm`] while it is [rejoining](Status::Rejoining).
-    /// - [`ClusterError::Unreachable`] while callers don't reach its listener, and
-    ///   `ClusterError::Network` while they would refuse its certificate.
-    /// - [`ClusterError::NotServing`] until it serves its first shard, or the other members serve
-    ///   all and it is due none.
-    /// - [`ClusterError::SlowCommits`] if an append of its journal, or a caller's wait for one, has
-    ///   been under way for longer than `limit`. An append that has taken longer counts until the
-    ///   next one ends, or for as long again as it took.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::node::cluster::{Cluster, Memory};
-    /// use tenure::node::{Node, Routing};
-    ///
-    /// let node = Node::builder("bank", Routing::Ranges);
-    /// let member = Cluster::builder(node, Memory::new(), "a").join().wait()?;
-    /// member.served().wait()?;
-    /// member.check_within(Duration::from_secs(5))?;
-    /// member.leave().wait()?;
-    /// assert!(member.check_within(Duration::from_secs(5)).is_err());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn check_within(&self, limit: Duration) -> Result<(), ClusterError> {
-        match self.status() {
-            Status::Stopped(reason) => return Err(reason),
-            Status::Rejoining => return Err(ClusterError::NoTerm),
-            Status::Joined => {}
-        }
-        self.shared().check_serving()?;
-        let delay = self.shared().commit_delay();
-        if delay > limit {
-            return Err(ClusterError::SlowCommits { delay });
-        }
-        Ok(())
-    }
-}
-
 impl SharedMember {
-    fn check_serving(&self) -> Result<(), ClusterError> {
+    pub(crate) fn check_serving(&self) -> Result<(), ClusterError> {
         if self.only_routes {
             return Ok(());
         }
@@ -97,7 +53,7 @@ impl SharedMember {
         }
     }
 
-    fn commit_delay(&self) -> Duration {
+    pub(crate) fn commit_delay(&self) -> Duration {
         let Some(writer) = self.writer() else {
             return Duration::ZERO;
         };
