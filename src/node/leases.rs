@@ -77,7 +77,8 @@ impl Node {
         self.renew_through(None, self.key(&key), key, token, ttl)
     }
 
-    /// Returns the live lease of `key`, like [`LockManager::holder`](crate::LockManager::holder).
+    /// Returns the live lease of a `key` that this node serves. It asks no other node: on a client
+    /// or a member, call [`holder_async`](crate::LockManager::holder_async).
     ///
     /// # Errors
     ///
@@ -98,8 +99,8 @@ impl Node {
             .read_known(&key, || self.locks.longest_holder(self.key(&key)))
     }
 
-    /// Returns all live leases of `key`, like
-    /// [`LockManager::holders`](crate::LockManager::holders).
+    /// Like [`holder`](Self::holder), but returns all live leases of `key`, in the order of their
+    /// tokens.
     ///
     /// # Errors
     ///

@@ -84,34 +84,8 @@ impl LogBuilder {
     /// Lets the [shards](Self::shards) begin above that epoch, so that their tokens are above those
     /// from before this log. Pass the highest epoch that you have ever given one of them, or more.
     ///
-    /// # Logs of a bare journal
-    ///
-    /// Up to release 0.4.0, a program could fill its log by a `JournalHandle`, without a replica. A
-    /// replica reads those snapshots and entries, and carries on with their locks and tokens:
-    ///
-    /// 1. Let the old program finish its moves. If it has called `forget` since its last snapshot,
-    ///    let it store another one: no entry says that a span has left. Then stop it on all nodes.
-    /// 2. Build each replica with this option, now and at each later start. Pass an epoch that no
-    ///    leader has exceeded, since one may have granted tokens without a commit. Without it, the
-    ///    replica fails with [`UnknownEpoch`](LogError::UnknownEpoch).
-    /// 3. [`install`](LogReplica::install) the stored snapshot at its index, and
-    ///    [`apply`](LogReplica::apply) the later entries. Your own entries count as empty ones.
-    ///
-    /// If the program has stored `RaftEpochs`, that epoch is their count plus the highest Raft term
-    /// of any node. They were stored as the number from `count()`, or by `serde` as a struct with
-    /// the one field `count: u64`. Add 1 for each `reshaped` of a later entry. After an entry with
-    /// `above(epoch)`, the count is 1 more than the higher of itself and that epoch.
-    ///
-    /// ```
-    /// use tenure::node::{LogError, LogReplica, Node};
-    ///
-    /// fn open(node: &Node, count: u64, term: u64, old: &[u8]) -> Result<LogReplica, LogError> {
-    ///     let builder = LogReplica::builder(node, 1).shards([0..16]);
-    ///     let replica = builder.above_epoch(count + term).build()?;
-    ///     replica.install(1_000, old)?; // this snapshot has replaced the entries up to that index
-    ///     Ok(replica)
-    /// }
-    /// ```
+    /// Some [stored logs](crate::manual::upgrades#the-log-of-a-journal) need it at each start.
+    /// Without it, their replica fails with [`UnknownEpoch`](LogError::UnknownEpoch).
     pub fn above_epoch(mut self, epoch: u64) -> Self {
         self.above_epoch = Some(Epoch(epoch));
         self
