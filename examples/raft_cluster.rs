@@ -89,7 +89,7 @@ async fn propose(replica: LogReplica, log: Log) {
     }
 }
 
-/// Your state machine. For an entry of your own, give the replica its index and no bytes.
+/// Your state machine. For an entry with your own data, give the replica its index and no bytes.
 async fn apply(replica: LogReplica, log: Log) {
     for index in 1..=u64::MAX {
         let entry = log.committed(index).await.expect("the log stays open");

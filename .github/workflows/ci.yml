@@ -12,7 +12,7 @@ permissions:
   contents: read
 
 jobs:
-  # Each change runs `.ci/run`. Once a week and on request, each part of `.ci/long` runs too, as a job of its own.
+  # Each change runs `.ci/run` and three parts of `.ci/long`, each as a job of its own. Once a week and on request, all parts run.
   commands:
     runs-on: ubuntu-latest
     outputs:
@@ -26,6 +26,8 @@ jobs:
             echo .ci/run
             if [[ $GITHUB_EVENT_NAME == schedule || $GITHUB_EVENT_NAME == workflow_dispatch ]]; then
               bash .ci/long --list | sed 's|^|.ci/long |'
+            else
+              printf '.ci/long %s\n' budgets seeds upgrade
             fi
           } | jq --raw-input --slurp --raw-output '"list=" + (split("\n")[:-1] | tojson)' >>"$GITHUB_OUTPUT"
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the examples of the manual of 0.4.0 with today's library, and runs those in `run`. ../README.md has the rules.
-# Usage: bash tests/released/manual/run.sh [OPTION...]     options of `cargo test`, such as `--profile dev`
+# Usage: bash tests/released/manual/run.sh [OPTION...]     options of `cargo test`; by default `--all-features`
 #
 # The patches in `steps` are applied to a copy first. All examples become modules of one program, so it is linked once.
 set -euo pipefail
@@ -11,7 +11,8 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
 # The libraries that the tests of features use.
-cargo test --all-features --test released --no-run --message-format json-render-diagnostics "$@" >"$scratch/built"
+[ $# -gt 0 ] || set -- --all-features
+cargo test --test released --no-run --message-format json-render-diagnostics "$@" >"$scratch/built"
 libraries=()
 for crate in fastrand parking_lot rusqlite tempfile tenure tokio; do
     library=$(grep -o "[^\"]*/lib$crate-[0-9a-f]*\.rlib" "$scratch/built" | tail -n 1)

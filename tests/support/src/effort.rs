@@ -1,7 +1,7 @@
 //! How much a test with seeds or rounds does.
 //!
 //! A plain `cargo test` runs each test, but only a sample of the seeds of the slow ones. With
-//! `TENURE_TEST_FULL=1`, as in CI, and in an optimised build, they run all.
+//! `TENURE_TEST_FULL=1`, as in `.ci/long`, and in an optimised build, they run all.
 
 use std::ops::{Add, Div};
 
