@@ -101,6 +101,9 @@ use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
 ///
+/// Begin with [`acquire`](Self::acquire) for one key, [`acquire_all`](Self::acquire_all) for
+/// several, and [`transaction`](Self::transaction) for locks that are taken one by one.
+///
 /// A manager is cheap to clone (two reference counts). All clones are the same manager. When the
 /// last one is dropped, the driver thread ends, and operations on leases that are still held return
 /// `Closed`.
