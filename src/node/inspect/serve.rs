@@ -51,7 +51,7 @@ fn carry_out(
         InspectionQuestion::Deadlocks => findings.deadlocks = deadlocks(node),
         InspectionQuestion::Names(keys) => findings.names = names(node, keys),
         InspectionQuestion::Clients(whom, after) => {
-            findings = tally::count(node, &shards, whom, *after)
+            findings = tally::count(node, &shards, whom, *after);
         }
         InspectionQuestion::Shards => (findings.report, next) = report(node, task),
         &InspectionQuestion::End(subject, if_prepared) => {

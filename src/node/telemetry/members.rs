@@ -160,7 +160,7 @@ impl ObservedMemberState {
         reporter.shift(before, status.series());
         match &status {
             ReportedStatus::Joined if self.has_joined => {
-                reporter.emit(|| TelemetryEvent::TermResumed {})
+                reporter.emit(|| TelemetryEvent::TermResumed {});
             }
             ReportedStatus::Joined => reporter.emit(|| TelemetryEvent::Joined {}),
             ReportedStatus::Rejoining if self.has_joined => {
@@ -170,7 +170,7 @@ impl ObservedMemberState {
             ReportedStatus::Rejoining => {}
             ReportedStatus::Left => reporter.emit(|| TelemetryEvent::Stopped { cause: "left" }),
             ReportedStatus::Dropped => {
-                reporter.emit(|| TelemetryEvent::Stopped { cause: "dropped" })
+                reporter.emit(|| TelemetryEvent::Stopped { cause: "dropped" });
             }
             ReportedStatus::Failed(error) => reporter.emit(|| TelemetryEvent::Failed {
                 error: error.clone(),

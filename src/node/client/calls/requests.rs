@@ -305,7 +305,7 @@ impl Calls {
         {
             Some(DeliveryStage::Paused) => self.route(request, moment),
             Some(DeliveryStage::Refused) => {
-                self.fail(request, AcquireError::Overloaded, moment.now)
+                self.fail(request, AcquireError::Overloaded, moment.now);
             }
             _ => {}
         }
