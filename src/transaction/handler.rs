@@ -268,7 +268,7 @@ impl TransactionHandler<'_> {
         }
         match (state.phase, spares_prepared) {
             (TransactionPhase::Active, _) | (TransactionPhase::Prepared, false) => {
-                state.phase = TransactionPhase::Aborted(by)
+                state.phase = TransactionPhase::Aborted(by);
             }
             _ => return false,
         }
