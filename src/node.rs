@@ -81,6 +81,7 @@ mod migrate;
 mod names;
 #[cfg(feature = "network")]
 pub mod network;
+mod one_shot;
 mod pacing;
 mod released_locks;
 pub(crate) mod seam;

@@ -2,16 +2,13 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use std::{fmt, mem, thread};
-
-use parking_lot::Mutex;
+use std::{fmt, thread};
 
 use super::{ClusterError, StoreError};
 use crate::engine::block_on::block_on;
-use crate::sync::wake::wake_all;
+use crate::node::one_shot::OneShot;
 
 /// The pause between two steps of [`PendingReply::poll_store`].
 const POLL: Duration = Duration::from_millis(50);
@@ -25,25 +22,19 @@ const POLL: Duration = Duration::from_millis(50);
 /// dropped. Only a [founding](super::Cluster::found), a [`join`](super::ClusterBuilder::join) or a
 /// [recovery](super::ClusterBuilder::recover) is given up.
 #[must_use = "the call has not finished: await this, or call `wait`"]
-pub struct Pending<T>(Arc<Mutex<PendingSlot<T>>>);
+pub struct Pending<T>(OneShot<Result<T, ClusterError>>);
 
 /// The sending side. If it is dropped unused, the answer is [`ClusterError::Stopped`].
-pub(super) struct PendingReply<T>(Arc<Mutex<PendingSlot<T>>>);
-
-enum PendingSlot<T> {
-    Waiting(Option<Waker>),
-    Answered(Result<T, ClusterError>),
-    Taken,
-}
+pub(super) struct PendingReply<T>(OneShot<Result<T, ClusterError>>);
 
 pub(super) fn channel<T>() -> (PendingReply<T>, Pending<T>) {
-    let slot = Arc::new(Mutex::new(PendingSlot::Waiting(None)));
-    (PendingReply(Arc::clone(&slot)), Pending(slot))
+    let (reply, answer) = OneShot::pair();
+    (PendingReply(reply), Pending(answer))
 }
 
 impl<T> Pending<T> {
     pub(super) fn ready(answer: Result<T, ClusterError>) -> Self {
-        Self(Arc::new(Mutex::new(PendingSlot::Answered(answer))))
+        Self(OneShot::ready(answer))
     }
 
     /// Blocks the thread until the answer is there.
@@ -70,19 +61,8 @@ impl<T> Future for Pending<T> {
     type Output = Result<T, ClusterError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // Wakers are the user's code, so they are cloned and dropped outside the lock.
-        let waker = context.waker().clone();
-        let mut slot = self.0.lock();
-        match mem::replace(&mut *slot, PendingSlot::Taken) {
-            PendingSlot::Answered(answer) => Poll::Ready(answer),
-            PendingSlot::Taken => Poll::Ready(Err(ClusterError::Stopped)),
-            PendingSlot::Waiting(former) => {
-                *slot = PendingSlot::Waiting(Some(waker));
-                drop(slot);
-                drop(former);
-                Poll::Pending
-            }
-        }
+        ready!(self.0.poll_ready(context));
+        Poll::Ready(self.0.close().unwrap_or(Err(ClusterError::Stopped)))
     }
 }
 
@@ -95,18 +75,12 @@ impl<T> fmt::Debug for Pending<T> {
 impl<T> PendingReply<T> {
     /// Only the first answer counts.
     pub(super) fn send(&self, answer: Result<T, ClusterError>) {
-        let mut slot = self.0.lock();
-        if let PendingSlot::Waiting(waker) = &mut *slot {
-            let waker = waker.take();
-            *slot = PendingSlot::Answered(answer);
-            drop(slot);
-            wake_all(waker.into_iter().collect());
-        }
+        self.0.send(answer);
     }
 
     /// Whether the caller has dropped its side.
     pub(super) fn is_abandoned(&self) -> bool {
-        Arc::strong_count(&self.0) == 1
+        self.0.is_abandoned()
     }
 }
 
@@ -145,7 +119,6 @@ impl<T> Drop for PendingReply<T> {
 /// Drops the waker here, so that the member's thread never runs it under a lock of its own.
 impl<T> Drop for Pending<T> {
     fn drop(&mut self) {
-        let slot = mem::replace(&mut *self.0.lock(), PendingSlot::Taken);
-        drop(slot);
+        self.0.close();
     }
 }

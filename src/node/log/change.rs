@@ -4,15 +4,14 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::error::LogError;
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::node::Node;
-use crate::sync::Mutex;
-use crate::sync::wake::wake_all;
+use crate::node::one_shot::OneShot;
 
 /// A future for the outcome of a takeover, split, merge, hand-over or move of a
 /// [`LogReplica`](crate::node::LogReplica).
@@ -26,35 +25,15 @@ use crate::sync::wake::wake_all;
 #[must_use = "the change may fail"]
 pub struct Change {
     engine: Arc<Engine>,
-    outcome: Arc<Mutex<Outcome>>,
+    outcome: OneShot<Result<(), LogError>>,
 }
 
-#[derive(Default)]
-struct Outcome {
-    result: Option<Result<(), LogError>>,
-    waker: Option<Waker>,
-}
-
-/// The replica's end of a [`Change`].
-pub(super) struct Reply(Arc<Mutex<Outcome>>);
-
-impl Reply {
-    /// Only the first result counts. The caller has postponed wakers.
-    pub(super) fn send(&self, result: Result<(), LogError>) {
-        let mut outcome = self.0.lock();
-        outcome.result.get_or_insert(result);
-        let waker = outcome.waker.take();
-        drop(outcome);
-        if let Some(waker) = waker {
-            wake_all(vec![waker]);
-        }
-    }
-}
+/// The replica's end of a [`Change`]. Its sender has postponed wakers.
+pub(super) type ChangeReply = OneShot<Result<(), LogError>>;
 
 impl Change {
-    pub(super) fn new(node: &Node) -> (Self, Reply) {
-        let outcome = Arc::default();
-        let reply = Reply(Arc::clone(&outcome));
+    pub(super) fn new(node: &Node) -> (Self, ChangeReply) {
+        let (reply, outcome) = OneShot::pair();
         let engine = node.locks.engine().share();
         (Self { engine, outcome }, reply)
     }
@@ -62,7 +41,7 @@ impl Change {
     /// Returns the outcome, if it is known.
     #[must_use]
     pub fn now(&self) -> Option<Result<(), LogError>> {
-        self.outcome.lock().result.clone()
+        self.outcome.get()
     }
 
     /// Blocks the thread until the outcome is known.
@@ -88,14 +67,8 @@ impl Change {
     }
 
     fn poll_ref(&self, context: &Context<'_>) -> Poll<Result<(), LogError>> {
-        // Wakers are cloned and dropped outside of the lock.
-        let mut waker = Some(context.waker().clone());
-        let mut outcome = self.outcome.lock();
-        if let Some(result) = &outcome.result {
-            return Poll::Ready(result.clone());
-        }
-        std::mem::swap(&mut outcome.waker, &mut waker);
-        Poll::Pending
+        ready!(self.outcome.poll_ready(context));
+        self.now().map_or(Poll::Pending, Poll::Ready)
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::candidate::Candidate;
-use super::change::Reply;
+use super::change::ChangeReply;
 use super::error::LogError;
 use super::lead::Lead;
 use super::meter::Meter;
@@ -112,7 +112,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn request(&mut self, request: Request, reply: Reply) {
+    pub(super) fn request(&mut self, request: Request, reply: ChangeReply) {
         if let Some(error) = &self.rival {
             return reply.send(Err(error.clone()));
         }

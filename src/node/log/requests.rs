@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 
-use super::change::Reply;
+use super::change::ChangeReply;
 use super::entry::{Action, Message, Peer};
 use super::error::LogError;
 use super::proposal::{PendingProposal, Proposal, Timer};
@@ -35,7 +35,7 @@ pub(super) enum Request {
 
 #[derive(Default)]
 pub(super) struct Requests {
-    queue: VecDeque<(Request, Reply)>,
+    queue: VecDeque<(Request, ChangeReply)>,
     /// The stage of the first request.
     stage: Stage,
     pub(super) shipments: Shipments,
@@ -70,7 +70,7 @@ enum Next {
 }
 
 impl Requests {
-    pub(super) fn push(&mut self, request: Request, reply: Reply) {
+    pub(super) fn push(&mut self, request: Request, reply: ChangeReply) {
         debug_assert!(
             !self.queue.is_empty() || matches!(self.stage, Stage::New),
             "no request inherits a stage"

@@ -1,6 +1,6 @@
 //! The leader's work on the shards that have left: it sends their pieces (`transit.rs`).
 
-use super::change::Reply;
+use super::change::ChangeReply;
 use super::entry::{Message, Peer};
 use super::error::LogError;
 use super::proposal::{PendingProposal, Proposal, Timer};
@@ -17,7 +17,7 @@ struct Shipment {
     /// The target has confirmed the bytes before it.
     offset: u64,
     piece: Option<PendingProposal>,
-    callers: Vec<Reply>,
+    callers: Vec<ChangeReply>,
 }
 
 impl Shipments {
@@ -43,7 +43,7 @@ impl Shipments {
     }
 
     /// Answers the caller when the shard for that target has arrived.
-    pub(super) fn watch(&mut self, to: Peer, caller: Reply) {
+    pub(super) fn watch(&mut self, to: Peer, caller: ChangeReply) {
         self.0.entry(to).or_default().callers.push(caller);
     }
 
