@@ -250,16 +250,16 @@ use crate::node::{Node, NodeBuilder, ShardError, Span};
 /// take them over after its [eviction](self#evictions) or its term. The drop does not wait for
 /// that. To keep the leases, [`leave`](Self::leave) first.
 #[derive(Clone)]
-pub struct Cluster(Arc<Handle>);
+pub struct Cluster(Arc<MemberHandle>);
 
 /// Stops the member when it is dropped.
-struct Handle {
+struct MemberHandle {
     shared: Arc<SharedMember>,
     /// The member's node, as its user gets it.
     node: Node,
 }
 
-impl Drop for Handle {
+impl Drop for MemberHandle {
     fn drop(&mut self) {
         self.shared.stop(ClusterError::Stopped);
     }

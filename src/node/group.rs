@@ -84,16 +84,16 @@ pub use crate::raft::{MemberStatus, Role, Status};
 /// Dropping the last handle is like a crash: the port closes at once, and the files a moment later.
 /// No lock is lost by that. For a shorter pause, call [`shutdown`](Self::shutdown).
 #[derive(Clone)]
-pub struct Group(Arc<Handle>);
+pub struct Group(Arc<GroupHandle>);
 
 /// Stops the member when it is dropped.
-struct Handle {
+struct GroupHandle {
     shared: Arc<GroupService>,
     /// The member's node, as its user gets it.
     node: Node,
 }
 
-impl Drop for Handle {
+impl Drop for GroupHandle {
     fn drop(&mut self) {
         self.shared.listener.stop();
         self.shared.crash.cancel();

@@ -79,9 +79,9 @@ pub(super) use self::founders::{Founder, Founders};
 pub use self::next::NextProposal;
 pub use self::proposal::Proposal;
 pub(super) use self::proposal::SharedThrottle;
-use self::replica::Replica;
+use self::replica::ReplicaCore;
 use self::requests::Request;
-use self::shared::Shared;
+use self::shared::SharedReplica;
 use super::{Node, ShardError, Span};
 
 /// One node's replica of the locks in a replicated log of yours.
@@ -215,7 +215,7 @@ use super::{Node, ShardError, Span};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone)]
-pub struct LogReplica(Arc<Shared>);
+pub struct LogReplica(Arc<SharedReplica>);
 
 /// # Creating a replica
 impl LogReplica {
@@ -258,7 +258,7 @@ impl LogReplica {
     /// waiters sooner, and lets the next [`elected`](Self::elected) claim at once. Further calls
     /// change nothing.
     pub fn deposed(&self) {
-        self.0.with(Replica::depose);
+        self.0.with(ReplicaCore::depose);
     }
 
     /// Waits for the next entry that the replica wants to have in a log. Call it in a loop on each
@@ -290,7 +290,7 @@ impl LogReplica {
     /// [`Shard`](LogError::Shard) for bytes that are damaged or of another cluster. The replica
     /// stays at its index then, and makes nothing durable until it has got the right entry.
     pub fn apply(&self, index: u64, entry: &[u8]) -> Result<(), LogError> {
-        let apply = |replica: &mut Replica, setup: &_| replica.apply(setup, index, entry);
+        let apply = |replica: &mut ReplicaCore, setup: &_| replica.apply(setup, index, entry);
         if entry.is_empty() {
             self.0.with(apply)
         } else {

@@ -17,7 +17,7 @@ use super::member::worker::{PendingJoin, Worker};
 use super::pending::channel;
 use super::recovery::Recovery;
 use super::threads::spawn;
-use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
+use super::{Cluster, ClusterError, Hooks, MemberHandle, Pending, Store};
 #[cfg(feature = "network")]
 use crate::node::network::{BoundSocket, Network};
 use crate::node::telemetry::MemberProbe;
@@ -475,7 +475,7 @@ impl ClusterBuilder {
         shared.start_heartbeats();
         let (reply, pending) = channel();
         let joining = PendingJoin {
-            cluster: Cluster(Arc::new(Handle {
+            cluster: Cluster(Arc::new(MemberHandle {
                 shared: Arc::clone(&shared),
                 node: shared.node.managed(),
             })),

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::GroupError;
 use super::start::{self, CheckedOptions};
-use super::{Group, Handle, recovery};
+use super::{Group, GroupHandle, recovery};
 use crate::node::network::{Network, Pending, check_addresses};
 use crate::node::{Node, NodeBuilder};
 use crate::raft::Timeouts;
@@ -91,7 +91,7 @@ impl GroupBuilder {
                     let shared = start::join(node.clone(), listener, settings).await?;
                     let mut node = node;
                     node.is_managed = true;
-                    Ok(Group(Arc::new(Handle { shared, node })))
+                    Ok(Group(Arc::new(GroupHandle { shared, node })))
                 }),
             )
         };

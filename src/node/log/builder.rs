@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::LogReplica;
 use super::error::LogError;
 use super::proposal::TIMEOUT;
-use super::replica::Replica;
+use super::replica::ReplicaCore;
 use super::setup::Setup;
-use super::shared::Shared;
+use super::shared::SharedReplica;
 use crate::node::{JournalHandle, Node};
 use crate::routing::{ShardError, ShardState, Span};
 use crate::types::Epoch;
@@ -146,12 +146,12 @@ impl LogBuilder {
             base_timeout: self.base_timeout,
             token_reserve: self.token_reserve,
         };
-        let mut replica = Replica::default();
+        let mut replica = ReplicaCore::default();
         replica.state.applied = self.after_index;
-        let shared = Shared::new(setup, replica);
+        let shared = SharedReplica::new(setup, replica);
         shared.setup.node.logs.attach(&shared);
         // Only now, so that no announcement of a peer is missed in between.
-        shared.with(Replica::check_rivals);
+        shared.with(ReplicaCore::check_rivals);
         Ok(LogReplica(shared))
     }
 }

@@ -15,11 +15,11 @@ use std::hash::{BuildHasher, RandomState};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::entry::{Action, Body, Claim};
+use super::entry::{Action, Body, LeadClaim};
 use super::error::LogError;
-use super::proposal::{PendingProposal, Proposal, Timer};
+use super::proposal::{PendingProposal, Proposal, ProposalTimer};
 use super::setup::Setup;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::node::telemetry::{ReplicaStanding, ReportedRole};
 use crate::routing::Span;
 use crate::types::{Epoch, Timestamp};
@@ -33,12 +33,12 @@ const REST: u32 = 60;
 pub(super) struct Candidate {
     pub(super) name: u64,
     pub(super) nonce: u64,
-    stage: Stage,
+    stage: CandidateStage,
     pending: Option<PendingProposal>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum CandidateStage {
     Elected,
     /// Its own lead has ended, since a command did not commit. It knows of no later lead.
     TimedOut,
@@ -51,7 +51,7 @@ enum Stage {
 }
 
 impl Candidate {
-    fn new(name: u64, stage: Stage) -> Self {
+    fn new(name: u64, stage: CandidateStage) -> Self {
         let nonce = RandomState::new().hash_one(name);
         Self {
             name,
@@ -62,21 +62,21 @@ impl Candidate {
     }
 
     pub(super) fn elected(name: u64) -> Self {
-        Self::new(name, Stage::Elected)
+        Self::new(name, CandidateStage::Elected)
     }
 
     pub(super) fn timed_out(name: u64) -> Self {
-        Self::new(name, Stage::TimedOut)
+        Self::new(name, CandidateStage::TimedOut)
     }
 
     pub(super) fn displaced(name: u64, now: Timestamp) -> Self {
-        Self::new(name, Stage::Quiet(now))
+        Self::new(name, CandidateStage::Quiet(now))
     }
 
     pub(super) fn standing(&self) -> ReplicaStanding {
         let role = match self.stage {
-            Stage::Elected => ReportedRole::Elected,
-            Stage::TimedOut => ReportedRole::TimedOut,
+            CandidateStage::Elected => ReportedRole::Elected,
+            CandidateStage::TimedOut => ReportedRole::TimedOut,
             _ => ReportedRole::Standby,
         };
         let proposed_at = self.pending.as_ref().and_then(PendingProposal::proposed_at);
@@ -86,14 +86,14 @@ impl Candidate {
     pub(super) fn stands_by(&self) -> bool {
         matches!(
             self.stage,
-            Stage::Quiet(_) | Stage::Resting(_) | Stage::Probed(_)
+            CandidateStage::Quiet(_) | CandidateStage::Resting(_) | CandidateStage::Probed(_)
         )
     }
 
     /// When it applied the last claim or command, if it stands by and the log is not idle.
     pub(super) fn quiet_since(&self) -> Option<Timestamp> {
         match self.stage {
-            Stage::Quiet(since) => Some(since),
+            CandidateStage::Quiet(since) => Some(since),
             _ => None,
         }
     }
@@ -101,8 +101,8 @@ impl Candidate {
     /// Another replica's claim has had an effect, or a journal's delta.
     pub(super) fn note_claim(&mut self, now: Timestamp) {
         self.pending = None;
-        if self.stage != Stage::Elected {
-            self.stage = Stage::Quiet(now);
+        if self.stage != CandidateStage::Elected {
+            self.stage = CandidateStage::Quiet(now);
         }
     }
 
@@ -110,15 +110,15 @@ impl Candidate {
         if self.stands_by() {
             self.pending = None;
             self.stage = match action {
-                Action::Stay => Stage::Resting(now),
-                _ => Stage::Quiet(now),
+                Action::Stay => CandidateStage::Resting(now),
+                _ => CandidateStage::Quiet(now),
             };
         }
     }
 
     pub(super) fn note_probe(&mut self, now: Timestamp) {
-        if let Stage::Quiet(_) | Stage::Resting(_) = self.stage {
-            self.stage = Stage::Probed(now);
+        if let CandidateStage::Quiet(_) | CandidateStage::Resting(_) = self.stage {
+            self.stage = CandidateStage::Probed(now);
             self.pending = None;
         }
     }
@@ -126,8 +126,8 @@ impl Candidate {
     pub(super) fn proposal(
         &mut self,
         setup: &Setup,
-        state: &State,
-        timer: &mut Timer,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
     ) -> Option<Proposal> {
         if self.pending.is_none() {
             let body = self.next_entry(setup, state, timer)?;
@@ -138,18 +138,23 @@ impl Candidate {
             .take(&setup.node.retry_throttle, timer)
     }
 
-    fn next_entry(&self, setup: &Setup, state: &State, timer: &mut Timer) -> Option<Body<'static>> {
+    fn next_entry(
+        &self,
+        setup: &Setup,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
+    ) -> Option<Body<'static>> {
         debug_assert!(self.pending.is_none(), "one entry at a time is proposed");
         match self.stage {
-            Stage::Quiet(since) if !state.has_yielded => {
+            CandidateStage::Quiet(since) if !state.has_yielded => {
                 let is_due = timer.has_passed(since, timer.commit_time());
                 return is_due.then_some(Body::Probe(state.tip));
             }
-            Stage::Resting(since) if !state.has_yielded => {
+            CandidateStage::Resting(since) if !state.has_yielded => {
                 let is_due = self.ends_rest(setup, state, since, timer);
                 return is_due.then_some(Body::Probe(state.tip));
             }
-            Stage::Probed(since) if !state.has_yielded => {
+            CandidateStage::Probed(since) if !state.has_yielded => {
                 // A takeover of many locks may take longer than the base timeout, on each replica.
                 let base_timeout =
                     timer.commit_time() * (1 << state.silent_leads.min(MOST_DOUBLINGS));
@@ -160,7 +165,7 @@ impl Candidate {
             _ => {}
         }
         let (spans, above) = new_shards(setup, state).ok()?;
-        Some(Body::Claim(Claim {
+        Some(Body::Claim(LeadClaim {
             tip: state.tip,
             leads: state.leads,
             is_urgent: !self.stands_by(),
@@ -172,7 +177,13 @@ impl Candidate {
     }
 
     /// Whether an idle log has to be probed now.
-    fn ends_rest(&self, setup: &Setup, state: &State, since: Timestamp, timer: &mut Timer) -> bool {
+    fn ends_rest(
+        &self,
+        setup: &Setup,
+        state: &ReplicatedState,
+        since: Timestamp,
+        timer: &mut ProposalTimer,
+    ) -> bool {
         // Logs and standbys differ in this, so that their probes don't all come at once.
         let spread = xxh3_64_with_seed(&self.name.to_le_bytes(), setup.id) % u64::from(REST);
         let rest = timer.base_timeout * (REST + spread as u32);
@@ -181,13 +192,13 @@ impl Candidate {
             || (state.leader).is_none_or(|leader| logs.wants_probe(leader, since, timer))
     }
 
-    pub(super) fn check(&self, setup: &Setup, state: &State) -> Result<(), LogError> {
+    pub(super) fn check(&self, setup: &Setup, state: &ReplicatedState) -> Result<(), LogError> {
         new_shards(setup, state)?;
         let is_overdue = self
             .pending
             .as_ref()
             .is_some_and(PendingProposal::has_timed_out);
-        if self.stage == Stage::TimedOut || is_overdue {
+        if self.stage == CandidateStage::TimedOut || is_overdue {
             return Err(LogError::NotCommitted);
         }
         Ok(())
@@ -198,7 +209,7 @@ impl Candidate {
 ///
 /// Before the first claim, the log may have the bare deltas of a journal. Their shards come
 /// first.
-fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, Epoch), LogError> {
+fn new_shards(setup: &Setup, state: &ReplicatedState) -> Result<(Vec<Span>, Epoch), LogError> {
     let mut above = setup.above_epoch.unwrap_or(Epoch::NONE);
     let mut spans = vec![];
     for span in &setup.spans {

@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 use super::error::LogError;
 use super::founders::{Founder, Founders};
 use super::liveness::Liveness;
-use super::proposal::Timer;
+use super::proposal::ProposalTimer;
 #[cfg(feature = "network")]
-use super::replica::Replica;
-use super::shared::Shared;
-use super::state::State;
+use super::replica::ReplicaCore;
+use super::shared::SharedReplica;
+use super::state::ReplicatedState;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
 use crate::sync::changes::ChangeNotifier;
@@ -32,7 +32,7 @@ struct Logs {
     owners: SpanMap<Owner>,
     liveness: Liveness,
     /// By the id of the log.
-    replicas: SlabMap<u64, Weak<Shared>>,
+    replicas: SlabMap<u64, Weak<SharedReplica>>,
     /// The identities of those that have applied a claim.
     identities: SlabMap<u64, u64>,
     /// By the address of the peer.
@@ -66,7 +66,7 @@ impl Directory {
     }
 
     /// Lets the replica hear of rivals.
-    pub(super) fn attach(&self, replica: &Arc<Shared>) {
+    pub(super) fn attach(&self, replica: &Arc<SharedReplica>) {
         let weak = Arc::downgrade(replica);
         self.0.lock().replicas.insert(replica.setup.id, weak);
     }
@@ -86,7 +86,7 @@ impl Directory {
     }
 
     /// Notes the leader of a log, and what it knows about the span.
-    pub(super) fn update(&self, log: u64, state: &State, span: &Span) {
+    pub(super) fn update(&self, log: u64, state: &ReplicatedState, span: &Span) {
         let mut logs = self.0.lock();
         let before = logs.leaders.insert(log, state.leader);
         debug_assert!(before.is_some(), "the log has a replica here");
@@ -184,7 +184,12 @@ impl Directory {
     }
 
     /// Whether the standby of an idle log has to probe it now. Its last command came at `since`.
-    pub(super) fn wants_probe(&self, leader: u64, since: Timestamp, timer: &mut Timer) -> bool {
+    pub(super) fn wants_probe(
+        &self,
+        leader: u64,
+        since: Timestamp,
+        timer: &mut ProposalTimer,
+    ) -> bool {
         self.0.lock().liveness.wants_probe(leader, since, timer)
     }
 }
@@ -228,7 +233,7 @@ impl Directory {
         }
         drop(logs);
         for replica in concerned.values().flatten().filter_map(Weak::upgrade) {
-            replica.change(Replica::check_rivals);
+            replica.change(ReplicaCore::check_rivals);
         }
     }
 }

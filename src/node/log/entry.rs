@@ -4,7 +4,7 @@ use crate::routing::Span;
 use crate::types::{Epoch, Timestamp};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Entry<'b> {
+pub(super) struct ReplicaEntry<'b> {
     /// The id of the log that it is for.
     pub(super) log: u64,
     pub(super) body: Body<'b>,
@@ -12,12 +12,12 @@ pub(super) struct Entry<'b> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Body<'b> {
-    Claim(Claim),
+    Claim(LeadClaim),
     /// Asks the leader for a command, to show that it still works.
     Probe(Tip),
-    Command(Command<'b>),
+    Command(LeaderCommand<'b>),
     /// From the leader of another log.
-    Message(Peer, Message<'b>),
+    Message(PeerLog, Message<'b>),
 }
 
 /// The end of the chain of the claims and commands that have had an effect.
@@ -30,7 +30,7 @@ pub(super) struct Tip {
 
 /// A replica's request to lead.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Claim {
+pub(super) struct LeadClaim {
     /// What the replica had applied.
     pub(super) tip: Tip,
     pub(super) leads: u64,
@@ -46,7 +46,7 @@ pub(super) struct Claim {
     pub(super) above: Epoch,
 }
 
-impl Claim {
+impl LeadClaim {
     /// Whether its spans together have all of this one.
     pub(super) fn covers(&self, span: &Span) -> bool {
         let first = self
@@ -58,7 +58,7 @@ impl Claim {
 
 /// An entry of the leader. It has an effect only right after its `tip`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Command<'b> {
+pub(super) struct LeaderCommand<'b> {
     pub(super) tip: Tip,
     /// A reading of the leader's clock.
     pub(super) time: Timestamp,
@@ -81,13 +81,13 @@ pub(super) enum Action<'b> {
     Yield,
     Leave {
         span: Span,
-        to: Peer,
+        to: PeerLog,
     },
 }
 
 /// Another log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Peer {
+pub(super) struct PeerLog {
     pub(super) id: u64,
     /// The nonce of its first claim. It tells two logs apart that were given one id.
     pub(super) identity: u64,
@@ -104,7 +104,7 @@ pub(super) enum Message<'b> {
 
 /// One leader's attempt to send one shard. Later ones compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Attempt {
+pub(super) struct ShipmentAttempt {
     /// The count of the command by which the shard has left.
     pub(super) departure: u64,
     pub(super) lead: u64,
@@ -114,7 +114,7 @@ pub(super) struct Attempt {
 pub(super) struct Piece<'b> {
     /// The identity of the target.
     pub(super) recipient: u64,
-    pub(super) attempt: Attempt,
+    pub(super) attempt: ShipmentAttempt,
     pub(super) offset: u64,
     pub(super) bytes: &'b [u8],
     /// In the last piece: the span, and its last epoch.
@@ -125,7 +125,7 @@ pub(super) struct Piece<'b> {
 pub(super) struct Receipt {
     /// The identity of the source.
     pub(super) recipient: u64,
-    pub(super) attempt: Attempt,
+    pub(super) attempt: ShipmentAttempt,
     /// The offset of the next piece. `None` once the shard has arrived.
     pub(super) missing_from: Option<u64>,
 }

@@ -11,18 +11,19 @@
 //! | 1, probe | tip |
 //! | 2, command | tip, time, action |
 //! | 3, message | the peer that sends it, and the message |
-//! | 4, snapshot | the fields of [`State`] in their order, and the journal's snapshot |
+//! | 4, snapshot | the fields of [`ReplicatedState`] in their order, and the journal's snapshot |
 //!
 //! An action or a message is the index of its variant `u8`, and its fields in their order. Numbers
 //! are `u64`, a flag is a byte, a map is a sorted list of pairs, and bytes are a string that shares
 //! nothing.
 
 use super::entry::{
-    Action, Attempt, Body, Claim, Command, Entry, Message, Peer, Piece, Receipt, Tip,
+    Action, Body, LeadClaim, LeaderCommand, Message, PeerLog, Piece, Receipt, ReplicaEntry,
+    ShipmentAttempt, Tip,
 };
 use super::error::LogError;
-use super::state::{Left, State};
-use super::transit::{Arrival, Departure};
+use super::state::{DepartedSpan, ReplicatedState};
+use super::transit::{Departure, IncomingShard};
 use crate::node::Node;
 use crate::node::bytes::{ByteReader, ByteWriter, FrameKind};
 use crate::routing::{Routing, ShardError, Span, SpanMap};
@@ -40,7 +41,7 @@ const OVERHEAD: usize = 112;
 
 pub(super) struct Snapshot<'b> {
     pub(super) log: u64,
-    pub(super) state: State,
+    pub(super) state: ReplicatedState,
     pub(super) locks: &'b [u8],
 }
 
@@ -64,9 +65,9 @@ fn begin(node: &Node, log: u64, length: usize) -> ByteWriter {
     out
 }
 
-pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
+pub(super) fn write_entry(node: &Node, entry: &ReplicaEntry<'_>) -> Vec<u8> {
     let length = match &entry.body {
-        Body::Command(Command {
+        Body::Command(LeaderCommand {
             action: Action::Delta(bytes),
             ..
         }) => bytes.len(),
@@ -111,13 +112,13 @@ fn write_tip(out: &mut ByteWriter, tip: Tip) {
 }
 
 #[inline(never)]
-fn write_peer(out: &mut ByteWriter, peer: Peer) {
+fn write_peer(out: &mut ByteWriter, peer: PeerLog) {
     out.number(peer.id);
     out.number(peer.identity);
 }
 
 #[inline(never)]
-fn write_attempt(out: &mut ByteWriter, attempt: Attempt) {
+fn write_attempt(out: &mut ByteWriter, attempt: ShipmentAttempt) {
     out.number(attempt.departure);
     out.number(attempt.lead);
 }
@@ -183,7 +184,12 @@ fn write_message(out: &mut ByteWriter, message: &Message<'_>) {
     }
 }
 
-pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8]) -> Vec<u8> {
+pub(super) fn write_snapshot(
+    node: &Node,
+    log: u64,
+    state: &ReplicatedState,
+    locks: &[u8],
+) -> Vec<u8> {
     let mut out = begin(node, log, locks.len());
     out.put([SNAPSHOT]);
     out.number(state.applied);
@@ -223,11 +229,11 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
 }
 
 /// Time and memory are linear in the number of bytes.
-pub(super) fn read_entry<'b>(node: &Node, bytes: &'b [u8]) -> Result<Entry<'b>, LogError> {
+pub(super) fn read_entry<'b>(node: &Node, bytes: &'b [u8]) -> Result<ReplicaEntry<'b>, LogError> {
     let parser = Parser::new(node, bytes)?.filter(|parser| parser.kind != SNAPSHOT);
     let mut parser = parser.ok_or(LogError::NotAnEntry)?;
     let body = parser.body();
-    Ok(Entry {
+    Ok(ReplicaEntry {
         log: parser.log,
         body: parser.finish(body)?,
     })
@@ -322,15 +328,15 @@ impl<'b> Parser<'b> {
         })
     }
 
-    fn peer(&mut self) -> Option<Peer> {
-        Some(Peer {
+    fn peer(&mut self) -> Option<PeerLog> {
+        Some(PeerLog {
             id: self.number()?,
             identity: self.number()?,
         })
     }
 
-    fn attempt(&mut self) -> Option<Attempt> {
-        Some(Attempt {
+    fn attempt(&mut self) -> Option<ShipmentAttempt> {
+        Some(ShipmentAttempt {
             departure: self.number()?,
             lead: self.number()?,
         })
@@ -338,7 +344,7 @@ impl<'b> Parser<'b> {
 
     fn body(&mut self) -> Option<Body<'b>> {
         Some(match self.kind {
-            0 => Body::Claim(Claim {
+            0 => Body::Claim(LeadClaim {
                 tip: self.tip()?,
                 leads: self.number()?,
                 is_urgent: self.flag()?,
@@ -348,7 +354,7 @@ impl<'b> Parser<'b> {
                 above: self.epoch()?,
             }),
             1 => Body::Probe(self.tip()?),
-            2 => Body::Command(Command {
+            2 => Body::Command(LeaderCommand {
                 tip: self.tip()?,
                 time: Timestamp::from_nanos(self.number()?),
                 action: self.action()?,
@@ -405,8 +411,8 @@ impl<'b> Parser<'b> {
         })
     }
 
-    fn left(&mut self) -> Option<Left> {
-        Some(Left {
+    fn left(&mut self) -> Option<DepartedSpan> {
+        Some(DepartedSpan {
             to: self.reader.option(ByteReader::number)?,
             epoch: self.epoch()?,
         })
@@ -421,8 +427,8 @@ impl<'b> Parser<'b> {
         })
     }
 
-    fn arrival(&mut self) -> Option<Arrival> {
-        Some(Arrival {
+    fn arrival(&mut self) -> Option<IncomingShard> {
+        Some(IncomingShard {
             attempt: self.attempt()?,
             pieces: self
                 .reader
@@ -432,7 +438,7 @@ impl<'b> Parser<'b> {
     }
 
     fn snapshot(&mut self) -> Option<Snapshot<'b>> {
-        let state = State {
+        let state = ReplicatedState {
             applied: self.number()?,
             tip: self.tip()?,
             leads: self.number()?,

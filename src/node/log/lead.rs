@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use super::entry::{Action, Body, Command};
-use super::proposal::{PendingProposal, Proposal, Timer};
+use super::entry::{Action, Body, LeaderCommand};
+use super::proposal::{PendingProposal, Proposal, ProposalTimer};
 use super::requests::Requests;
 use super::serving::Serving;
 use super::setup::Setup;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::node::telemetry::{ReplicaStanding, ReportedRole};
 
 /// Further answers to other logs are dropped. Their leaders ask again.
@@ -26,7 +26,7 @@ pub(super) struct Lead {
 
 impl Lead {
     /// Opens the shards.
-    pub(super) fn begin(setup: &Setup, state: &State, name: u64) -> Self {
+    pub(super) fn begin(setup: &Setup, state: &ReplicatedState, name: u64) -> Self {
         debug_assert!(
             state.leader == Some(name) && state.silent_leads > 0,
             "its claim is the last entry with an effect"
@@ -55,7 +55,12 @@ impl Lead {
     }
 
     /// Called when its command has had its effect on the state.
-    pub(super) fn note_command(&mut self, setup: &Setup, state: &State, action: &Action<'_>) {
+    pub(super) fn note_command(
+        &mut self,
+        setup: &Setup,
+        state: &ReplicatedState,
+        action: &Action<'_>,
+    ) {
         self.command = None;
         self.is_probed = false;
         self.has_cut = matches!(action, Action::Delta(_));
@@ -72,9 +77,9 @@ impl Lead {
     pub(super) fn proposal(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         requests: &mut Requests,
-        timer: &mut Timer,
+        timer: &mut ProposalTimer,
     ) -> Option<Proposal> {
         self.serving.retry(setup, state, timer);
         // First, since a busy log has a command for each call.
@@ -100,9 +105,9 @@ impl Lead {
     fn next_command(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         requests: &mut Requests,
-        timer: &mut Timer,
+        timer: &mut ProposalTimer,
     ) -> Option<Proposal> {
         debug_assert!(self.command.is_none(), "one step at a time is proposed");
         if !self.has_cut
@@ -128,9 +133,9 @@ impl Lead {
     fn next_change(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         requests: &mut Requests,
-        timer: &mut Timer,
+        timer: &mut ProposalTimer,
     ) -> Option<Action<'static>> {
         if !requests.has_frozen_shards() {
             let raise = self.serving.raise(setup, state, timer);
@@ -144,9 +149,9 @@ impl Lead {
 
 /// The proposal of a command that follows the last one in the state.
 #[inline]
-fn propose(setup: &Setup, state: &State, action: Action<'_>) -> Proposal {
+fn propose(setup: &Setup, state: &ReplicatedState, action: Action<'_>) -> Proposal {
     let time = setup.node.now();
-    setup.proposal(Body::Command(Command {
+    setup.proposal(Body::Command(LeaderCommand {
         tip: state.tip,
         time,
         action,
@@ -155,7 +160,7 @@ fn propose(setup: &Setup, state: &State, action: Action<'_>) -> Proposal {
 
 /// The command with the journal's next delta, if anything has changed.
 #[inline]
-fn next_delta(setup: &Setup, state: &State) -> Option<Proposal> {
+fn next_delta(setup: &Setup, state: &ReplicatedState) -> Option<Proposal> {
     let delta = setup.journal.cut()?;
     Some(propose(setup, state, Action::Delta(&delta)))
 }

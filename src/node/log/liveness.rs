@@ -15,7 +15,7 @@
 
 use std::collections::BTreeSet;
 
-use super::proposal::Timer;
+use super::proposal::ProposalTimer;
 use crate::types::{SlabMap, Timestamp};
 
 #[derive(Debug, Default)]
@@ -65,7 +65,12 @@ impl Liveness {
     }
 
     /// Whether the timer's log has to be probed now. Its last command came at `since`.
-    pub(super) fn wants_probe(&mut self, leader: u64, since: Timestamp, timer: &mut Timer) -> bool {
+    pub(super) fn wants_probe(
+        &mut self,
+        leader: u64,
+        since: Timestamp,
+        timer: &mut ProposalTimer,
+    ) -> bool {
         let commit_time = timer.commit_time();
         let log = timer.log;
         let Some(last_seen) = self

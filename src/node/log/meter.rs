@@ -28,10 +28,10 @@ pub(super) struct Meter {
 struct Proposed {
     checksum: u64,
     copies: CopyTimes,
-    stage: Stage,
+    stage: MeterStage,
 }
 
-enum Stage {
+enum MeterStage {
     UnderWay,
     /// One of several copies has committed, so long after the first was proposed.
     Ambiguous(Duration),
@@ -58,7 +58,7 @@ impl Meter {
             self.proposed.push_front(Proposed {
                 checksum,
                 copies: CopyTimes::NONE,
-                stage: Stage::UnderWay,
+                stage: MeterStage::UnderWay,
             });
         }
         self.proposed[0].copies.add(now);
@@ -78,8 +78,8 @@ impl Meter {
         let own = &mut self.proposed[at];
         let now = setup.node.now();
         let throttle = &setup.node.retry_throttle;
-        let sample = match std::mem::replace(&mut own.stage, Stage::Measured) {
-            Stage::UnderWay => {
+        let sample = match std::mem::replace(&mut own.stage, MeterStage::Measured) {
+            MeterStage::UnderWay => {
                 throttle.lock().note_answer(own.copies, now);
                 let elapsed = now.saturating_duration_since(own.copies.first);
                 self.last = LastCommit {
@@ -87,16 +87,16 @@ impl Meter {
                     took: elapsed,
                 };
                 if own.copies.count > 1 {
-                    own.stage = Stage::Ambiguous(elapsed);
+                    own.stage = MeterStage::Ambiguous(elapsed);
                     return;
                 }
                 elapsed
             }
-            Stage::Ambiguous(elapsed) => {
+            MeterStage::Ambiguous(elapsed) => {
                 throttle.lock().note_duplicate(now);
                 elapsed
             }
-            Stage::Measured => return throttle.lock().note_duplicate(now),
+            MeterStage::Measured => return throttle.lock().note_duplicate(now),
         };
         self.adjust(setup, |latency| latency.note(sample, setup.base_timeout));
     }

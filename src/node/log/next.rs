@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::proposal::Proposal;
-use super::shared::Shared;
+use super::shared::SharedReplica;
 use crate::engine::block_on::block_on;
 
 /// A future for the next proposal, made by
@@ -18,7 +18,7 @@ use crate::engine::block_on::block_on;
 /// May be dropped at any time. It takes a proposal only in the poll that returns it.
 #[must_use = "it does nothing until it is awaited or waited for"]
 pub struct NextProposal {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedReplica>,
     /// Its id among the journal's wakers.
     pub(super) number: Option<u64>,
 }

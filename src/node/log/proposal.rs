@@ -70,7 +70,7 @@ impl fmt::Debug for Proposal {
 }
 
 /// The time of one call, and the first later time at which the replica has work.
-pub(super) struct Timer {
+pub(super) struct ProposalTimer {
     pub(super) now: Timestamp,
     pub(super) base_timeout: Duration,
     /// The measured time after which a commit is overdue.
@@ -80,7 +80,7 @@ pub(super) struct Timer {
     pub(super) next: Option<Timestamp>,
 }
 
-impl Timer {
+impl ProposalTimer {
     /// The time to allow for a commit of another replica.
     pub(super) fn commit_time(&self) -> Duration {
         self.base_timeout.max(self.timeout)
@@ -111,7 +111,7 @@ pub(super) struct PendingProposal {
 }
 
 impl PendingProposal {
-    pub(super) fn new(proposal: Proposal, timer: &Timer) -> Self {
+    pub(super) fn new(proposal: Proposal, timer: &ProposalTimer) -> Self {
         Self {
             proposal,
             copies: CopyTimes::NONE,
@@ -125,7 +125,7 @@ impl PendingProposal {
     pub(super) fn take(
         &mut self,
         throttle: &SharedThrottle,
-        timer: &mut Timer,
+        timer: &mut ProposalTimer,
     ) -> Option<Proposal> {
         if self.copies.count > 0 {
             if timer.has_passed(self.reviewed, timer.base_timeout / 4) {
@@ -149,7 +149,7 @@ impl PendingProposal {
     }
 
     #[cold]
-    fn review(&mut self, timer: &mut Timer) {
+    fn review(&mut self, timer: &mut ProposalTimer) {
         self.reviewed = timer.now;
         self.reviews = self.reviews.saturating_add(1);
         let age = timer.now.saturating_duration_since(self.copies.first);
@@ -159,7 +159,7 @@ impl PendingProposal {
     }
 
     #[cold]
-    fn is_due(&self, throttle: &SharedThrottle, timer: &mut Timer) -> bool {
+    fn is_due(&self, throttle: &SharedThrottle, timer: &mut ProposalTimer) -> bool {
         let CopyTimes { first, last, count } = self.copies;
         // The answer of another log takes a commit there, and one here.
         let commits = if self.proposal.log == timer.log { 1 } else { 2 };

@@ -10,10 +10,10 @@ use super::change::ChangeReply;
 use super::error::LogError;
 use super::lead::Lead;
 use super::meter::Meter;
-use super::proposal::{Proposal, TIMEOUT, Timer};
+use super::proposal::{Proposal, ProposalTimer, TIMEOUT};
 use super::requests::{Request, Requests};
 use super::setup::Setup;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::node::telemetry::{self, ReplicaStanding};
 
 /// The replica is inspected once in so many times its base timeout, while it is elected.
@@ -22,10 +22,10 @@ pub(super) const INSPECTION: u32 = 2;
 const INSPECTIONS: u32 = TIMEOUT / INSPECTION;
 
 #[derive(Default)]
-pub(super) struct Replica {
-    pub(super) state: State,
+pub(super) struct ReplicaCore {
+    pub(super) state: ReplicatedState,
     pub(super) meter: Meter,
-    role: Role,
+    role: ReplicaRole,
     requests: Requests,
     /// The checksums of the last entries, to compare them with their duplicates.
     recent: VecDeque<u64>,
@@ -46,41 +46,41 @@ pub(super) struct Replica {
 }
 
 #[derive(Default)]
-enum Role {
+enum ReplicaRole {
     #[default]
     Follower,
     Candidate(Candidate),
     Leader(Box<Lead>),
 }
 
-impl Replica {
+impl ReplicaCore {
     pub(super) fn is_elected(&self) -> bool {
-        !matches!(self.role, Role::Follower)
+        !matches!(self.role, ReplicaRole::Follower)
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
+        matches!(self.role, ReplicaRole::Leader(_))
     }
 
     pub(super) fn standing(&self) -> ReplicaStanding {
         match &self.role {
-            Role::Follower => ReplicaStanding {
+            ReplicaRole::Follower => ReplicaStanding {
                 role: telemetry::ReportedRole::Follower,
                 proposed_at: None,
             },
-            Role::Candidate(candidate) => candidate.standing(),
-            Role::Leader(lead) => lead.standing(),
+            ReplicaRole::Candidate(candidate) => candidate.standing(),
+            ReplicaRole::Leader(lead) => lead.standing(),
         }
     }
 
     pub(super) fn elect(&mut self, name: u64) {
         debug_assert!(!self.is_elected());
-        self.role = Role::Candidate(Candidate::elected(name));
+        self.role = ReplicaRole::Candidate(Candidate::elected(name));
         self.unasked = 0;
     }
 
     pub(super) fn depose(&mut self, setup: &Setup) {
-        self.step_down(setup, Role::Follower, &self.not_leader());
+        self.step_down(setup, ReplicaRole::Follower, &self.not_leader());
     }
 
     /// Ends the lead if the log has a rival. Called when a peer's founders or the log's identity
@@ -94,12 +94,12 @@ impl Replica {
     }
 
     /// Closes its shards, and fails its requests.
-    fn step_down(&mut self, setup: &Setup, next: Role, why: &LogError) {
+    fn step_down(&mut self, setup: &Setup, next: ReplicaRole, why: &LogError) {
         debug_assert!(
-            !matches!(next, Role::Leader(_)),
+            !matches!(next, ReplicaRole::Leader(_)),
             "only a claim makes a leader"
         );
-        if let Role::Leader(_) = std::mem::replace(&mut self.role, next) {
+        if let ReplicaRole::Leader(_) = std::mem::replace(&mut self.role, next) {
             setup.journal.resign();
         }
         std::mem::take(&mut self.requests).fail(why);
@@ -117,31 +117,37 @@ impl Replica {
             return reply.send(Err(error.clone()));
         }
         match &self.role {
-            Role::Follower => reply.send(Err(self.not_leader())),
-            Role::Candidate(candidate) if candidate.stands_by() => {
+            ReplicaRole::Follower => reply.send(Err(self.not_leader())),
+            ReplicaRole::Candidate(candidate) if candidate.stands_by() => {
                 reply.send(Err(self.not_leader()));
             }
             _ => self.requests.push(request, reply),
         }
     }
 
-    pub(super) fn proposal(&mut self, setup: &Setup, timer: &mut Timer) -> Option<Proposal> {
+    pub(super) fn proposal(
+        &mut self,
+        setup: &Setup,
+        timer: &mut ProposalTimer,
+    ) -> Option<Proposal> {
         self.unasked = 0;
         self.check_history().ok()?;
         if self.rival.is_some() {
             return None;
         }
-        if let Role::Leader(lead) = &self.role
+        if let ReplicaRole::Leader(lead) = &self.role
             && lead.has_timed_out()
         {
-            let next = Role::Candidate(Candidate::timed_out(lead.name));
+            let next = ReplicaRole::Candidate(Candidate::timed_out(lead.name));
             let why = self.refused.clone().unwrap_or(LogError::NotCommitted);
             self.step_down(setup, next, &why);
         }
         match &mut self.role {
-            Role::Follower => None,
-            Role::Candidate(candidate) => candidate.proposal(setup, &self.state, timer),
-            Role::Leader(lead) => lead.proposal(setup, &self.state, &mut self.requests, timer),
+            ReplicaRole::Follower => None,
+            ReplicaRole::Candidate(candidate) => candidate.proposal(setup, &self.state, timer),
+            ReplicaRole::Leader(lead) => {
+                lead.proposal(setup, &self.state, &mut self.requests, timer)
+            }
         }
     }
 
@@ -208,7 +214,7 @@ impl Replica {
     fn check_obstacles(&self) -> Result<(), LogError> {
         self.check_history()?;
         self.rival.clone().map_or(Ok(()), Err)?;
-        if let Role::Leader(lead) = &self.role
+        if let ReplicaRole::Leader(lead) = &self.role
             && let Some(obstacle) = lead.serving.obstacle()
         {
             return Err(obstacle.clone().into());
@@ -218,10 +224,10 @@ impl Replica {
 
     fn check_proposals(&self, setup: &Setup) -> Result<(), LogError> {
         match &self.role {
-            Role::Follower => Ok(()),
+            ReplicaRole::Follower => Ok(()),
             _ if self.unasked >= INSPECTIONS => Err(LogError::NotProposed),
-            Role::Candidate(candidate) => candidate.check(setup, &self.state),
-            Role::Leader(_) => Ok(()),
+            ReplicaRole::Candidate(candidate) => candidate.check(setup, &self.state),
+            ReplicaRole::Leader(_) => Ok(()),
         }
     }
 }

@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 
 use super::change::ChangeReply;
-use super::entry::{Action, Message, Peer};
+use super::entry::{Action, Message, PeerLog};
 use super::error::LogError;
-use super::proposal::{PendingProposal, Proposal, Timer};
+use super::proposal::{PendingProposal, Proposal, ProposalTimer};
 use super::setup::Setup;
 use super::shipments::Shipments;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::manager::Flush;
 use crate::routing::{ShardError, Span};
 use crate::types::{Epoch, Timestamp};
@@ -37,19 +37,19 @@ pub(super) enum Request {
 pub(super) struct Requests {
     queue: VecDeque<(Request, ChangeReply)>,
     /// The stage of the first request.
-    stage: Stage,
+    stage: ChangeStage,
     pub(super) shipments: Shipments,
 }
 
 #[derive(Default)]
-enum Stage {
+enum ChangeStage {
     #[default]
     New,
     Offered {
         nonce: u64,
         offer: PendingProposal,
     },
-    Accepted(Peer),
+    Accepted(PeerLog),
     /// The shards in the span are frozen. The command follows when their changes have committed.
     Flushing {
         span: Span,
@@ -62,7 +62,7 @@ enum Stage {
 }
 
 /// The result of a look at the first request.
-enum Next {
+enum NextChangeStep {
     Command(Action<'static>),
     /// It has reached another stage, or has left the queue.
     Again,
@@ -72,7 +72,7 @@ enum Next {
 impl Requests {
     pub(super) fn push(&mut self, request: Request, reply: ChangeReply) {
         debug_assert!(
-            !self.queue.is_empty() || matches!(self.stage, Stage::New),
+            !self.queue.is_empty() || matches!(self.stage, ChangeStage::New),
             "no request inherits a stage"
         );
         self.queue.push_back((request, reply));
@@ -81,7 +81,7 @@ impl Requests {
     pub(super) fn has_frozen_shards(&self) -> bool {
         matches!(
             self.stage,
-            Stage::Flushing { .. } | Stage::Yielded(_) | Stage::Ending
+            ChangeStage::Flushing { .. } | ChangeStage::Yielded(_) | ChangeStage::Ending
         )
     }
 
@@ -99,7 +99,7 @@ impl Requests {
             self.queue.truncate(1);
         } else {
             self.queue.clear();
-            self.stage = Stage::New;
+            self.stage = ChangeStage::New;
         }
     }
 
@@ -107,10 +107,10 @@ impl Requests {
     pub(super) fn message(
         &mut self,
         setup: &Setup,
-        state: &State,
-        timer: &mut Timer,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
     ) -> Option<Proposal> {
-        if let Stage::Offered { offer, .. } = &mut self.stage
+        if let ChangeStage::Offered { offer, .. } = &mut self.stage
             && let Some(offer) = offer.take(&setup.node.retry_throttle, timer)
         {
             return Some(offer);
@@ -118,24 +118,24 @@ impl Requests {
         self.shipments.proposal(setup, state, timer)
     }
 
-    pub(super) fn note_accept(&mut self, from: Peer, answered: u64) {
+    pub(super) fn note_accept(&mut self, from: PeerLog, answered: u64) {
         if let Some((Request::Move { to, .. }, _)) = self.queue.front()
             && *to == from.id
-            && matches!(self.stage, Stage::Offered { nonce, .. } if nonce == answered)
+            && matches!(self.stage, ChangeStage::Offered { nonce, .. } if nonce == answered)
         {
-            self.stage = Stage::Accepted(from);
+            self.stage = ChangeStage::Accepted(from);
         }
     }
 
     /// Called when the leader's command has had its effect.
     pub(super) fn note_command(&mut self, action: &Action<'_>, now: Timestamp) {
-        let (Stage::Ending, Some((_, reply))) = (&self.stage, self.queue.front()) else {
+        let (ChangeStage::Ending, Some((_, reply))) = (&self.stage, self.queue.front()) else {
             return;
         };
         match action {
             Action::Yield => {
                 reply.send(Ok(()));
-                self.stage = Stage::Yielded(now);
+                self.stage = ChangeStage::Yielded(now);
             }
             Action::Leave { to, .. } => self.await_arrival(*to),
             _ => self.finish(Ok(())),
@@ -145,7 +145,7 @@ impl Requests {
     #[inline(never)]
     fn finish(&mut self, result: Result<(), LogError>) {
         debug_assert!(!self.queue.is_empty(), "a request is under way");
-        self.stage = Stage::New;
+        self.stage = ChangeStage::New;
         if let Some((_, reply)) = self.queue.pop_front() {
             reply.send(result);
         }
@@ -153,7 +153,7 @@ impl Requests {
 
     /// Fails the first move, and the others to that silent log whose spans are still here. So later
     /// requests wait for only one timeout.
-    fn fail_moves_to(&mut self, log: u64, state: &State) {
+    fn fail_moves_to(&mut self, log: u64, state: &ReplicatedState) {
         self.finish(Err(unanswered(log)));
         self.queue.retain(|(request, reply)| {
             let is_affected = match request {
@@ -167,9 +167,9 @@ impl Requests {
         });
     }
 
-    fn await_arrival(&mut self, to: Peer) {
+    fn await_arrival(&mut self, to: PeerLog) {
         debug_assert!(!self.queue.is_empty(), "a request is under way");
-        self.stage = Stage::New;
+        self.stage = ChangeStage::New;
         if let Some((_, reply)) = self.queue.pop_front() {
             self.shipments.watch(to, reply);
         }
@@ -179,14 +179,14 @@ impl Requests {
     pub(super) fn command(
         &mut self,
         setup: &Setup,
-        state: &State,
-        timer: &mut Timer,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
     ) -> Option<Action<'static>> {
         while !self.queue.is_empty() {
             match self.advance(setup, state, timer) {
-                Ok(Next::Command(action)) => return Some(action),
-                Ok(Next::Again) => {}
-                Ok(Next::Wait) => break,
+                Ok(NextChangeStep::Command(action)) => return Some(action),
+                Ok(NextChangeStep::Again) => {}
+                Ok(NextChangeStep::Wait) => break,
                 Err(error) => {
                     debug_assert!(
                         !self.has_frozen_shards(),
@@ -202,35 +202,42 @@ impl Requests {
     fn advance(
         &mut self,
         setup: &Setup,
-        state: &State,
-        timer: &mut Timer,
-    ) -> Result<Next, LogError> {
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
+    ) -> Result<NextChangeStep, LogError> {
         match (&self.stage, &self.queue[0].0) {
-            (Stage::New, _) => self.begin(setup, state, timer),
-            (Stage::Offered { offer, .. }, &Request::Move { to, .. }) if offer.has_timed_out() => {
+            (ChangeStage::New, _) => self.begin(setup, state, timer),
+            (ChangeStage::Offered { offer, .. }, &Request::Move { to, .. })
+                if offer.has_timed_out() =>
+            {
                 self.fail_moves_to(to, state);
-                Ok(Next::Again)
+                Ok(NextChangeStep::Again)
             }
-            (&Stage::Accepted(to), Request::Move { span, .. }) => {
+            (&ChangeStage::Accepted(to), Request::Move { span, .. }) => {
                 self.send_off(setup, state, span.clone(), to)
             }
-            (Stage::Flushing { .. }, _) => Ok(self.after_flushes()),
-            (&Stage::Yielded(since), _)
+            (ChangeStage::Flushing { .. }, _) => Ok(self.after_flushes()),
+            (&ChangeStage::Yielded(since), _)
                 if timer.has_passed(since, timer.commit_time() * HAND_OVER) =>
             {
                 Ok(self.thaw(setup.whole(), Ok(())))
             }
-            _ => Ok(Next::Wait),
+            _ => Ok(NextChangeStep::Wait),
         }
     }
 
     /// A request that the state fulfils already succeeds. So a caller can retry it on the next
     /// leader.
-    fn begin(&mut self, setup: &Setup, state: &State, timer: &Timer) -> Result<Next, LogError> {
+    fn begin(
+        &mut self,
+        setup: &Setup,
+        state: &ReplicatedState,
+        timer: &ProposalTimer,
+    ) -> Result<NextChangeStep, LogError> {
         let (action, reverse, whole) = match &self.queue[0].0 {
             Request::Ready => {
                 self.finish(Ok(()));
-                return Ok(Next::Again);
+                return Ok(NextChangeStep::Again);
             }
             Request::HandOver => return self.freeze(setup, state, setup.whole(), Action::Yield),
             &Request::Move { ref span, to } => {
@@ -249,24 +256,24 @@ impl Requests {
         setup.node.routing.check(&whole)?;
         if state.allows(&reverse) {
             self.finish(Ok(()));
-            return Ok(Next::Again);
+            return Ok(NextChangeStep::Again);
         }
         if !state.allows(&action) {
             return Err(absent(state, &whole));
         }
         check_epochs(setup, state, &whole)?;
-        self.stage = Stage::Ending;
-        Ok(Next::Command(action))
+        self.stage = ChangeStage::Ending;
+        Ok(NextChangeStep::Command(action))
     }
 
     fn offer(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         span: &Span,
         to: u64,
-        timer: &Timer,
-    ) -> Result<Next, LogError> {
+        timer: &ProposalTimer,
+    ) -> Result<NextChangeStep, LogError> {
         setup.node.routing.check(span)?;
         let has_left = state.left.covers(span)
             && state
@@ -279,33 +286,33 @@ impl Requests {
                 Some((&peer, _)) => self.await_arrival(peer),
                 None => self.finish(Ok(())),
             }
-            return Ok(Next::Again);
+            return Ok(NextChangeStep::Again);
         }
         shard_around(state, span)?;
         // The answer to an earlier offer may be that of a log that was deleted since.
         let nonce = RandomState::new().hash_one(to);
         let offer = PendingProposal::new(setup.message(state, to, Message::Offer { nonce }), timer);
-        self.stage = Stage::Offered { nonce, offer };
-        Ok(Next::Wait)
+        self.stage = ChangeStage::Offered { nonce, offer };
+        Ok(NextChangeStep::Wait)
     }
 
     /// Splits the span off, and then freezes it.
     fn send_off(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         span: Span,
-        to: Peer,
-    ) -> Result<Next, LogError> {
+        to: PeerLog,
+    ) -> Result<NextChangeStep, LogError> {
         debug_assert!(
-            matches!(self.stage, Stage::Accepted(peer) if peer == to),
+            matches!(self.stage, ChangeStage::Accepted(peer) if peer == to),
             "a span is served until its target has answered"
         );
         if self.shipments.has_timed_out(to) {
             return Err(unanswered(to.id));
         }
         if state.departures.contains_key(&to) {
-            return Ok(Next::Wait);
+            return Ok(NextChangeStep::Wait);
         }
         let shard = shard_around(state, &span)?;
         if let Some((left, right)) = shard
@@ -313,7 +320,7 @@ impl Requests {
             .or_else(|| shard.split_at(span.end()))
         {
             check_epochs(setup, state, shard)?;
-            return Ok(Next::Command(Action::Split(left, right)));
+            return Ok(NextChangeStep::Command(Action::Split(left, right)));
         }
         self.freeze(setup, state, span.clone(), Action::Leave { span, to })
     }
@@ -322,10 +329,10 @@ impl Requests {
     fn freeze(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         span: Span,
         then: Action<'static>,
-    ) -> Result<Next, LogError> {
+    ) -> Result<NextChangeStep, LogError> {
         debug_assert!(
             !self.has_frozen_shards(),
             "one request at a time freezes shards"
@@ -334,42 +341,42 @@ impl Requests {
         let shards = state.shards.spans_in(&span);
         match hand_over(setup, &shards) {
             Ok(flushes) => {
-                self.stage = Stage::Flushing {
+                self.stage = ChangeStage::Flushing {
                     span,
                     flushes,
                     then,
                 };
-                Ok(Next::Again)
+                Ok(NextChangeStep::Again)
             }
             Err(error) => Ok(self.thaw(span, Err(error.into()))),
         }
     }
 
-    fn after_flushes(&mut self) -> Next {
-        match std::mem::replace(&mut self.stage, Stage::Ending) {
-            Stage::Flushing {
+    fn after_flushes(&mut self) -> NextChangeStep {
+        match std::mem::replace(&mut self.stage, ChangeStage::Ending) {
+            ChangeStage::Flushing {
                 span,
                 flushes,
                 then,
             } if flushes.iter().all(|flush| flush.now().is_some()) => {
                 if flushes.iter().all(|flush| flush.now() == Some(Ok(()))) {
-                    Next::Command(then)
+                    NextChangeStep::Command(then)
                 } else {
                     self.thaw(span, Err(LogError::NotCommitted))
                 }
             }
             waiting => {
                 self.stage = waiting;
-                Next::Wait
+                NextChangeStep::Wait
             }
         }
     }
 
     /// Takes the first request back, with that result for its caller.
-    fn thaw(&mut self, span: Span, result: Result<(), LogError>) -> Next {
+    fn thaw(&mut self, span: Span, result: Result<(), LogError>) -> NextChangeStep {
         self.queue[0].1.send(result);
-        self.stage = Stage::Ending;
-        Next::Command(Action::Raise {
+        self.stage = ChangeStage::Ending;
+        NextChangeStep::Command(Action::Raise {
             span,
             above: Epoch::NONE,
         })
@@ -395,19 +402,19 @@ fn unanswered(log: u64) -> LogError {
 
 /// Fails unless the shards in the span could still thaw, and then be claimed.
 #[inline(never)]
-fn check_epochs(setup: &Setup, state: &State, span: &Span) -> Result<(), LogError> {
+fn check_epochs(setup: &Setup, state: &ReplicatedState, span: &Span) -> Result<(), LogError> {
     let needed = state.epoch_of(span).saturating_add(3);
     Ok(setup.node.handler().check_epoch(needed, Epoch::NONE)?)
 }
 
-fn shard_around<'s>(state: &'s State, span: &Span) -> Result<&'s Span, LogError> {
+fn shard_around<'s>(state: &'s ReplicatedState, span: &Span) -> Result<&'s Span, LogError> {
     let shard = state.shards.find(span.start()).map(|(shard, _)| shard);
     shard
         .filter(|shard| shard.contains(span))
         .ok_or_else(|| absent(state, span))
 }
 
-fn absent(state: &State, span: &Span) -> LogError {
+fn absent(state: &ReplicatedState, span: &Span) -> LogError {
     let mut left = state.left.overlapping(span);
     match left.find_map(|(span, left)| Some((span.clone(), left.to?))) {
         Some((span, log)) => LogError::OtherLog { span, log },

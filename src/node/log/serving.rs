@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use super::entry::Action;
-use super::proposal::{TIMEOUT, Timer};
+use super::proposal::{ProposalTimer, TIMEOUT};
 use super::setup::Setup;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::routing::{ShardError, ShardState, Span};
 use crate::types::{Epoch, Timestamp};
 
@@ -26,7 +26,7 @@ pub(super) struct Serving {
 }
 
 impl Serving {
-    pub(super) fn new(setup: &Setup, state: &State) -> Self {
+    pub(super) fn new(setup: &Setup, state: &ReplicatedState) -> Self {
         let now = setup.node.now();
         let mut serving = Self {
             closed: BTreeSet::new(),
@@ -48,7 +48,7 @@ impl Serving {
     }
 
     /// Opens the log's shards in a span that is closed.
-    pub(super) fn open(&mut self, setup: &Setup, state: &State, span: &Span) {
+    pub(super) fn open(&mut self, setup: &Setup, state: &ReplicatedState, span: &Span) {
         for (span, epoch) in state.shards.overlapping(span) {
             let Err(error) = setup.node.handler().lead(setup.journal.log(), span, *epoch) else {
                 continue;
@@ -61,7 +61,12 @@ impl Serving {
         }
     }
 
-    pub(super) fn retry(&mut self, setup: &Setup, state: &State, timer: &mut Timer) {
+    pub(super) fn retry(
+        &mut self,
+        setup: &Setup,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
+    ) {
         while !self.closed.is_empty()
             && timer.has_passed(self.last_attempt, setup.base_timeout / 16)
         {
@@ -77,8 +82,8 @@ impl Serving {
     pub(super) fn raise(
         &mut self,
         setup: &Setup,
-        state: &State,
-        timer: &mut Timer,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
     ) -> Option<Action<'static>> {
         if let Some((span, above)) = self.stale.pop() {
             return Some(Action::Raise { span, above });
@@ -104,7 +109,7 @@ impl Serving {
     }
 
     /// Carries out a command that the state has just taken.
-    pub(super) fn follow(&mut self, setup: &Setup, state: &State, action: &Action<'_>) {
+    pub(super) fn follow(&mut self, setup: &Setup, state: &ReplicatedState, action: &Action<'_>) {
         let node = setup.node.handler();
         match action {
             Action::Split(left, right) | Action::Merge(left, right) => {
@@ -140,7 +145,7 @@ impl Serving {
     fn change(
         &mut self,
         setup: &Setup,
-        state: &State,
+        state: &ReplicatedState,
         old: &[&Span],
         whole: &Span,
         in_place: &dyn Fn() -> Result<(), ShardError>,

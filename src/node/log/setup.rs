@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::entry::{Body, Entry, Message, Peer};
+use super::entry::{Body, Message, PeerLog, ReplicaEntry};
 use super::format;
 use super::proposal::Proposal;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::node::telemetry::Telemetry;
 use crate::node::{JournalHandle, Node};
 use crate::routing::Span;
@@ -41,8 +41,13 @@ impl Setup {
     }
 
     /// A proposal for another log.
-    pub(super) fn message(&self, state: &State, to: u64, message: Message<'_>) -> Proposal {
-        let from = Peer {
+    pub(super) fn message(
+        &self,
+        state: &ReplicatedState,
+        to: u64,
+        message: Message<'_>,
+    ) -> Proposal {
+        let from = PeerLog {
             id: self.id,
             identity: state.identity,
         };
@@ -50,12 +55,12 @@ impl Setup {
     }
 
     fn proposal_for(&self, log: u64, body: Body<'_>) -> Proposal {
-        let bytes = format::write_entry(&self.node, &Entry { log, body });
+        let bytes = format::write_entry(&self.node, &ReplicaEntry { log, body });
         Proposal { log, bytes }
     }
 
     /// Tells the node what the log knows about the span.
-    pub(super) fn publish(&self, state: &State, span: &Span) {
+    pub(super) fn publish(&self, state: &ReplicatedState, span: &Span) {
         self.node.logs.update(self.id, state, span);
     }
 }

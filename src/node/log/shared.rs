@@ -6,21 +6,21 @@
 
 use std::sync::Arc;
 
-use super::proposal::{Proposal, Timer};
-use super::replica::{INSPECTION, Replica};
+use super::proposal::{Proposal, ProposalTimer};
+use super::replica::{INSPECTION, ReplicaCore};
 use super::setup::Setup;
 use crate::node::telemetry::LogProbe;
 use crate::sync::Mutex;
 use crate::sync::wake::postpone;
 use crate::types::Timestamp;
 
-pub(super) struct Shared {
+pub(super) struct SharedReplica {
     pub(super) setup: Setup,
     locked: Mutex<Locked>,
 }
 
 struct Locked {
-    replica: Replica,
+    replica: ReplicaCore,
     /// The time of the last alarm for a proposal.
     wakes_at: Option<Timestamp>,
     /// The alarm for an inspection is set.
@@ -36,8 +36,8 @@ impl Locked {
     }
 }
 
-impl Shared {
-    pub(super) fn new(setup: Setup, replica: Replica) -> Arc<Self> {
+impl SharedReplica {
+    pub(super) fn new(setup: Setup, replica: ReplicaCore) -> Arc<Self> {
         let locked = Mutex::new(Locked {
             replica,
             wakes_at: None,
@@ -48,7 +48,7 @@ impl Shared {
     }
 
     /// Runs the call under the replica's lock.
-    pub(super) fn with<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
+    pub(super) fn with<R>(&self, call: impl FnOnce(&mut ReplicaCore, &Setup) -> R) -> R {
         let _postponed = postpone();
         let mut locked = self.locked.lock();
         let result = call(&mut locked.replica, &self.setup);
@@ -57,7 +57,7 @@ impl Shared {
     }
 
     /// Runs the call under the replica's lock, and wakes the callers that wait for a proposal.
-    pub(super) fn change<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
+    pub(super) fn change<R>(&self, call: impl FnOnce(&mut ReplicaCore, &Setup) -> R) -> R {
         self.with(|replica, setup| {
             let result = call(replica, setup);
             if replica.is_elected() {
@@ -84,7 +84,7 @@ impl Shared {
     pub(super) fn proposal(self: &Arc<Self>) -> Option<Proposal> {
         let _postponed = postpone();
         let mut locked = self.locked.lock();
-        let mut timer = Timer {
+        let mut timer = ProposalTimer {
             now: self.setup.node.now(),
             base_timeout: self.setup.base_timeout,
             timeout: locked.replica.meter.timeout(),
@@ -142,8 +142,8 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for SharedReplica {
     fn drop(&mut self) {
-        self.with(Replica::depose);
+        self.with(ReplicaCore::depose);
     }
 }

@@ -1,16 +1,16 @@
 //! The leader's work on the shards that have left: it sends their pieces (`transit.rs`).
 
 use super::change::ChangeReply;
-use super::entry::{Message, Peer};
+use super::entry::{Message, PeerLog};
 use super::error::LogError;
-use super::proposal::{PendingProposal, Proposal, Timer};
+use super::proposal::{PendingProposal, Proposal, ProposalTimer};
 use super::setup::Setup;
-use super::state::State;
+use super::state::ReplicatedState;
 use crate::types::SlabMap;
 
 /// One for each departure in the state, by its target.
 #[derive(Default)]
-pub(super) struct Shipments(SlabMap<Peer, Shipment>);
+pub(super) struct Shipments(SlabMap<PeerLog, Shipment>);
 
 #[derive(Default)]
 struct Shipment {
@@ -24,8 +24,8 @@ impl Shipments {
     pub(super) fn proposal(
         &mut self,
         setup: &Setup,
-        state: &State,
-        timer: &mut Timer,
+        state: &ReplicatedState,
+        timer: &mut ProposalTimer,
     ) -> Option<Proposal> {
         state.departures.iter().find_map(|(&to, departure)| {
             let shipment = self.0.entry(to).or_default();
@@ -43,18 +43,18 @@ impl Shipments {
     }
 
     /// Answers the caller when the shard for that target has arrived.
-    pub(super) fn watch(&mut self, to: Peer, caller: ChangeReply) {
+    pub(super) fn watch(&mut self, to: PeerLog, caller: ChangeReply) {
         self.0.entry(to).or_default().callers.push(caller);
     }
 
-    pub(super) fn note_received(&mut self, to: Peer, offset: u64) {
+    pub(super) fn note_received(&mut self, to: PeerLog, offset: u64) {
         if let Some(shipment) = self.0.get_mut(&to).filter(|own| own.offset < offset) {
             shipment.offset = offset;
             shipment.piece = None;
         }
     }
 
-    pub(super) fn note_arrived(&mut self, to: Peer) {
+    pub(super) fn note_arrived(&mut self, to: PeerLog) {
         for caller in self.0.remove(&to).unwrap_or_default().callers {
             caller.send(Ok(()));
         }
@@ -68,7 +68,7 @@ impl Shipments {
         }
     }
 
-    pub(super) fn has_timed_out(&self, to: Peer) -> bool {
+    pub(super) fn has_timed_out(&self, to: PeerLog) -> bool {
         let piece = self.0.get(&to).and_then(|shipment| shipment.piece.as_ref());
         piece.is_some_and(PendingProposal::has_timed_out)
     }
@@ -79,7 +79,7 @@ impl Shipments {
     }
 }
 
-fn unanswered(to: Peer) -> LogError {
+fn unanswered(to: PeerLog) -> LogError {
     LogError::Unanswered {
         log: to.id,
         has_left: true,

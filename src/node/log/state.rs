@@ -2,13 +2,13 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::entry::{Action, Claim, Peer, Tip};
-use super::transit::{Arrival, Departure};
+use super::entry::{Action, LeadClaim, PeerLog, Tip};
+use super::transit::{Departure, IncomingShard};
 use crate::routing::{Span, SpanMap};
 use crate::types::{Epoch, SlabMap};
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct ReplicatedState {
     /// The index of the last entry.
     pub(super) applied: u64,
     pub(super) tip: Tip,
@@ -24,22 +24,22 @@ pub(super) struct State {
     /// With their epochs.
     pub(super) shards: SpanMap<Epoch>,
     /// The spans that have left, and have not come back.
-    pub(super) left: SpanMap<Left>,
+    pub(super) left: SpanMap<DepartedSpan>,
     /// By the target.
-    pub(super) departures: SlabMap<Peer, Departure>,
+    pub(super) departures: SlabMap<PeerLog, Departure>,
     /// By the identity of the source.
-    pub(super) arrivals: SlabMap<u64, Arrival>,
+    pub(super) arrivals: SlabMap<u64, IncomingShard>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Left {
+pub(super) struct DepartedSpan {
     /// The id of the target, unless a bare journal has forgotten the span.
     pub(super) to: Option<u64>,
     /// Its last one here.
     pub(super) epoch: Epoch,
 }
 
-impl State {
+impl ReplicatedState {
     /// Whether a replica that has applied the same entries can have had that tip.
     pub(super) fn agrees_with(&self, tip: Tip) -> bool {
         tip.count < self.tip.count || tip == self.tip
@@ -54,11 +54,11 @@ impl State {
     }
 
     /// Of the claims that replace one lead, only the first has an effect.
-    pub(super) fn admits(&self, claim: &Claim) -> bool {
+    pub(super) fn admits(&self, claim: &LeadClaim) -> bool {
         claim.leads == self.leads && (claim.is_urgent || claim.tip == self.tip)
     }
 
-    pub(super) fn begin_lead(&mut self, claim: &Claim) {
+    pub(super) fn begin_lead(&mut self, claim: &LeadClaim) {
         debug_assert!(self.admits(claim), "one claim replaces each lead");
         if self.leads == 0 {
             self.identity = claim.nonce;
@@ -138,7 +138,7 @@ impl State {
         });
     }
 
-    pub(super) fn leave(&mut self, span: &Span, to: Peer, locks: Vec<u8>) {
+    pub(super) fn leave(&mut self, span: &Span, to: PeerLog, locks: Vec<u8>) {
         let epoch = self.epoch_of(span);
         let old = self.shards.remove(span);
         debug_assert!(
@@ -151,7 +151,7 @@ impl State {
         );
         self.left.insert(
             span.clone(),
-            Left {
+            DepartedSpan {
                 to: Some(to.id),
                 epoch,
             },

@@ -16,7 +16,7 @@
 //! Each replica has made the bytes of a departure by itself, at its own time. So the pieces of two
 //! leads are never joined.
 
-use super::entry::{Attempt, Peer, Piece};
+use super::entry::{PeerLog, Piece, ShipmentAttempt};
 use crate::routing::{ShardError, Span};
 use crate::types::Epoch;
 
@@ -35,18 +35,18 @@ pub(super) struct Departure {
 
 /// The last shard that one source has sent, or is sending.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Arrival {
-    pub(super) attempt: Attempt,
+pub(super) struct IncomingShard {
+    pub(super) attempt: ShipmentAttempt,
     /// The pieces so far. `None` once the shard has arrived.
     pub(super) pieces: Option<Vec<u8>>,
 }
 
 impl Departure {
-    pub(super) fn piece(&self, to: Peer, lead: u64, offset: u64) -> Piece<'_> {
+    pub(super) fn piece(&self, to: PeerLog, lead: u64, offset: u64) -> Piece<'_> {
         let rest = self.locks.get(offset as usize..).unwrap_or_default();
         Piece {
             recipient: to.identity,
-            attempt: Attempt {
+            attempt: ShipmentAttempt {
                 departure: self.number,
                 lead,
             },
@@ -57,7 +57,7 @@ impl Departure {
     }
 }
 
-impl Arrival {
+impl IncomingShard {
     /// Adds the piece, if it is the next one. With the last one, it passes all bytes to `apply`,
     /// and returns `true`. After an error, that piece can be added again.
     pub(super) fn add(

@@ -1,20 +1,22 @@
 //! The effect of an entry or a snapshot on a replica. An entry that fails can be applied again.
 
-use super::{Replica, Role};
+use super::{ReplicaCore, ReplicaRole};
 use crate::node::log::candidate::Candidate;
-use crate::node::log::entry::{Action, Body, Claim, Command, Entry, Message, Peer, Piece, Receipt};
+use crate::node::log::entry::{
+    Action, Body, LeadClaim, LeaderCommand, Message, PeerLog, Piece, Receipt, ReplicaEntry,
+};
 use crate::node::log::error::LogError;
 use crate::node::log::format::{self, Snapshot};
 use crate::node::log::lead::Lead;
 use crate::node::log::setup::Setup;
-use crate::node::log::state::{Left, State};
+use crate::node::log::state::{DepartedSpan, ReplicatedState};
 use crate::node::telemetry::ShardMovement;
 use crate::routing::{ShardError, Span};
 
 /// A duplicate of one of so many last entries is compared with it.
 const RECENT: usize = 128;
 
-impl Replica {
+impl ReplicaCore {
     pub(in crate::node::log) fn apply(
         &mut self,
         setup: &Setup,
@@ -60,7 +62,7 @@ impl Replica {
         let is_new = index > self.state.applied;
         self.apply(setup, index, &[])?;
         if is_new {
-            let claim = Claim {
+            let claim = LeadClaim {
                 tip: self.state.tip,
                 leads: self.state.leads,
                 is_urgent: true,
@@ -102,15 +104,15 @@ impl Replica {
     pub(super) fn stand_by(&mut self, setup: &Setup, why: &LogError) {
         let now = setup.node.now();
         match &mut self.role {
-            Role::Follower => {}
-            Role::Candidate(candidate) => {
+            ReplicaRole::Follower => {}
+            ReplicaRole::Candidate(candidate) => {
                 candidate.note_claim(now);
                 if candidate.stands_by() {
                     self.requests.fail(why);
                 }
             }
-            Role::Leader(lead) => {
-                let next = Role::Candidate(Candidate::displaced(lead.name, now));
+            ReplicaRole::Leader(lead) => {
+                let next = ReplicaRole::Candidate(Candidate::displaced(lead.name, now));
                 self.step_down(setup, next, why);
             }
         }
@@ -132,7 +134,7 @@ impl Replica {
         if format::is_of_journal(bytes) {
             return Ok(self.apply_bare_delta(setup, bytes)?);
         }
-        let Entry { log, body } = format::read_entry(&setup.node, bytes)?;
+        let ReplicaEntry { log, body } = format::read_entry(&setup.node, bytes)?;
         let checksum = format::checksum_of(bytes);
         self.meter.note_entry(setup, checksum);
         match body {
@@ -145,8 +147,8 @@ impl Replica {
                 }
             }
             _ if log != setup.id => return Err(LogError::WrongLog { log }),
-            Body::Claim(Claim { tip, .. })
-            | Body::Command(Command { tip, .. })
+            Body::Claim(LeadClaim { tip, .. })
+            | Body::Command(LeaderCommand { tip, .. })
             | Body::Probe(tip)
                 if !self.state.agrees_with(tip) =>
             {
@@ -159,9 +161,9 @@ impl Replica {
                 self.apply_command(setup, &command, checksum)?;
             }
             Body::Probe(tip) if tip == self.state.tip => match &mut self.role {
-                Role::Follower => {}
-                Role::Candidate(candidate) => candidate.note_probe(setup.node.now()),
-                Role::Leader(lead) => lead.is_probed = true,
+                ReplicaRole::Follower => {}
+                ReplicaRole::Candidate(candidate) => candidate.note_probe(setup.node.now()),
+                ReplicaRole::Leader(lead) => lead.is_probed = true,
             },
             // It is late, or a duplicate.
             Body::Claim(_) | Body::Command(_) | Body::Probe(_) => {}
@@ -180,7 +182,7 @@ impl Replica {
         Ok(())
     }
 
-    fn apply_claim(&mut self, setup: &Setup, claim: &Claim, checksum: u64) {
+    fn apply_claim(&mut self, setup: &Setup, claim: &LeadClaim, checksum: u64) {
         if self.state.leads == 0 && !self.continue_journal(setup, claim) {
             return;
         }
@@ -193,8 +195,9 @@ impl Replica {
         match &self.role {
             // It stands by already.
             _ if self.rival.is_some() => {}
-            Role::Candidate(candidate) if candidate.nonce == claim.nonce => {
-                self.role = Role::Leader(Box::new(Lead::begin(setup, &self.state, claim.name)));
+            ReplicaRole::Candidate(candidate) if candidate.nonce == claim.nonce => {
+                self.role =
+                    ReplicaRole::Leader(Box::new(Lead::begin(setup, &self.state, claim.name)));
             }
             _ => self.stand_by(setup, &self.not_leader()),
         }
@@ -202,7 +205,7 @@ impl Replica {
 
     /// Prepares for the first claim. False if that has overlooked a shard or an epoch of the
     /// journal's deltas: its replica makes another one.
-    fn continue_journal(&mut self, setup: &Setup, claim: &Claim) -> bool {
+    fn continue_journal(&mut self, setup: &Setup, claim: &LeadClaim) -> bool {
         debug_assert!(
             self.state.shards.iter().next().is_none() && self.state.left.iter().next().is_none(),
             "a log has no spans before its first claim"
@@ -215,7 +218,7 @@ impl Replica {
         for (span, known) in known.iter().filter(|(_, known)| known.has_left) {
             self.state.left.insert(
                 span.clone(),
-                Left {
+                DepartedSpan {
                     to: None,
                     epoch: known.epoch,
                 },
@@ -227,7 +230,7 @@ impl Replica {
     fn apply_command(
         &mut self,
         setup: &Setup,
-        command: &Command<'_>,
+        command: &LeaderCommand<'_>,
         checksum: u64,
     ) -> Result<(), ShardError> {
         if self.state.leads == 0 || !self.state.allows(&command.action) {
@@ -268,8 +271,8 @@ impl Replica {
         self.state.silent_leads = 0;
         self.state.extend_chain(checksum);
         match &mut self.role {
-            Role::Follower => {}
-            Role::Candidate(candidate) => {
+            ReplicaRole::Follower => {}
+            ReplicaRole::Candidate(candidate) => {
                 if let Some(since) = candidate.quiet_since() {
                     self.meter
                         .note_gap(setup, now.saturating_duration_since(since));
@@ -279,7 +282,7 @@ impl Replica {
                     setup.node.logs.note_command(setup.id, leader, now);
                 }
             }
-            Role::Leader(lead) => {
+            ReplicaRole::Leader(lead) => {
                 lead.note_command(setup, &self.state, &command.action);
                 self.requests.note_command(&command.action, now);
             }
@@ -307,7 +310,7 @@ impl Replica {
     fn apply_message(
         &mut self,
         setup: &Setup,
-        from: Peer,
+        from: PeerLog,
         message: &Message<'_>,
     ) -> Result<(), ShardError> {
         self.misrouted.take_if(|log| *log == from.id);
@@ -325,8 +328,8 @@ impl Replica {
         Ok(())
     }
 
-    fn answer(&mut self, setup: &Setup, to: Peer, message: Message<'_>) {
-        if let Role::Leader(lead) = &mut self.role {
+    fn answer(&mut self, setup: &Setup, to: PeerLog, message: Message<'_>) {
+        if let ReplicaRole::Leader(lead) = &mut self.role {
             lead.answer(setup.message(&self.state, to.id, message));
         }
     }
@@ -334,7 +337,7 @@ impl Replica {
     fn apply_piece(
         &mut self,
         setup: &Setup,
-        from: Peer,
+        from: PeerLog,
         piece: &Piece<'_>,
     ) -> Result<(), ShardError> {
         let arrival = self.state.arrivals.entry(from.identity).or_default();
@@ -356,7 +359,7 @@ impl Replica {
             );
             self.state.arrive(span, *epoch);
             setup.publish(&self.state, span);
-            if let Role::Leader(lead) = &mut self.role {
+            if let ReplicaRole::Leader(lead) = &mut self.role {
                 lead.serving.open(setup, &self.state, span);
                 setup.telemetry().moved(span, ShardMovement::Received);
             }
@@ -365,7 +368,7 @@ impl Replica {
         Ok(())
     }
 
-    fn apply_receipt(&mut self, from: Peer, receipt: &Receipt) {
+    fn apply_receipt(&mut self, from: PeerLog, receipt: &Receipt) {
         let departure = self.state.departures.get(&from);
         if departure.is_none_or(|departure| departure.number != receipt.attempt.departure) {
             return;
@@ -401,9 +404,9 @@ impl Replica {
         bytes: &[u8],
     ) -> Result<(), LogError> {
         let Snapshot { log, state, locks } = if format::is_of_journal(bytes) {
-            let state = State {
+            let state = ReplicatedState {
                 applied: index,
-                ..State::default()
+                ..ReplicatedState::default()
             };
             Snapshot {
                 log: setup.id,
