@@ -511,7 +511,7 @@ pub enum RevokeError {
     /// The key has no live lease.
     NotHeld,
     /// The node of the key has not answered in time. The leases may have been revoked: ask for the
-    /// [holder](crate::Node::holder) before you revoke again.
+    /// [holder](crate::LockManager::holder) before you revoke again.
     Unanswered,
     /// The key's shard is not served by this [`Node`](crate::Node).
     NotServed {

@@ -22,7 +22,7 @@ pub use self::all::{LockAll, MultiGuard};
 pub use self::map::LockMap;
 pub use self::one::{Guard, Lock};
 pub use self::state::{Access, Usage};
-use self::stripes::Shared;
+use self::stripes::SharedStripes;
 use self::table::{Keys, TableRef};
 use crate::sync::Arc;
 use crate::types::{HashSeed, Token, token_of_now};
@@ -86,7 +86,7 @@ use crate::types::{HashSeed, Token, token_of_now};
 /// # }
 /// ```
 pub struct Locks<K: ?Sized> {
-    shared: Arc<Shared<Keys>>,
+    shared: Arc<SharedStripes<Keys>>,
     keys: PhantomData<fn(&K)>,
 }
 
@@ -107,7 +107,7 @@ impl<K: ?Sized> Locks<K> {
 
     fn above(seed: HashSeed, floor: Token) -> Self {
         Self {
-            shared: Arc::new(Shared::new(seed, floor, Keys::new)),
+            shared: Arc::new(SharedStripes::new(seed, floor, Keys::new)),
             keys: PhantomData,
         }
     }

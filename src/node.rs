@@ -125,7 +125,7 @@ use crate::types::{Epoch, ToKey};
 /// # Cost
 ///
 /// All shards share one table, one timing wheel and one driver thread. A grant reads one more word
-/// than on a manager without a node. An idle shard takes a few hundred bytes. To
+/// than on a manager without a node. An idle shard takes little memory. To
 /// [freeze](Self::freeze) or [close](Self::close) a shard reads the whole table, without blocking
 /// other shards, unless the node has [an index](NodeBuilder::index_shards).
 ///

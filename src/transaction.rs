@@ -80,7 +80,7 @@ pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
 use crate::engine::Engine;
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::types::{Key, ToKey};
 
 /// A savepoint, and the lengths of the transaction's lists at it.
@@ -173,7 +173,7 @@ impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if !self.state.has_ended() {
             // The caller does not ask whether the locks were in force.
-            let _ = self.state.end(self.engine.get(), Wait::Skip);
+            let _ = self.state.end(self.engine.get(), WaitForAnswer::Skip);
         }
     }
 }

@@ -12,17 +12,17 @@ use std::time::Duration;
 use std::{fmt, mem};
 
 use super::state::{Access, Ticket};
-use super::table::{Name, TableRef};
+use super::table::{HashedIdentity, TableRef};
 use super::waiting::{cooperate, poll_until_ready, poll_within};
 use crate::sync::spare::{Spare, SpareList};
 use crate::types::{FencingToken, sort_by_key};
 
-thread_local!(static SPARE: Spare<Member> = const { Spare::new() });
+thread_local!(static SPARE: Spare<KeyOfMany> = const { Spare::new() });
 
 /// One of several keys.
 #[derive(Clone, Copy)]
-struct Member {
-    name: Name,
+struct KeyOfMany {
+    name: HashedIdentity,
     access: Access,
     /// `None` until the key is locked.
     token: Option<FencingToken>,
@@ -35,7 +35,7 @@ struct Set<'t> {
     /// `None` once another set has the keys.
     table: Option<TableRef<'t>>,
     /// Sorted, and without duplicates.
-    members: Vec<Member>,
+    members: Vec<KeyOfMany>,
     locked: usize,
     /// Of the waiter for the next key.
     ticket: Option<Ticket>,
@@ -89,7 +89,7 @@ impl Drop for Set<'_> {
 
 /// Sorts the keys, and leaves each one once, with its strongest access.
 #[inline]
-fn normalize(members: &mut Vec<Member>) {
+fn normalize(members: &mut Vec<KeyOfMany>) {
     if !sort_by_key(members, |member| member.name.identity()) {
         members.dedup_by(|repeat, first| {
             let is_same = repeat.name.identity() == first.name.identity();
@@ -115,10 +115,13 @@ pub struct LockAll<'t, K: ?Sized> {
 
 impl<'t, K: ?Sized> LockAll<'t, K> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn new(table: TableRef<'t>, keys: impl Iterator<Item = (Name, Access)>) -> Self {
+    pub(super) fn new(
+        table: TableRef<'t>,
+        keys: impl Iterator<Item = (HashedIdentity, Access)>,
+    ) -> Self {
         let mut members = SPARE.take_list();
         let token = None;
-        members.extend(keys.map(|(name, access)| Member {
+        members.extend(keys.map(|(name, access)| KeyOfMany {
             name,
             access,
             token,

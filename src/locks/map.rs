@@ -15,20 +15,20 @@ use std::fmt;
 use std::hash::Hash;
 
 pub use self::all::{LockAll, MultiGuard};
-use self::claim::{Claim, MapRef, Wanted};
-use self::entries::Entries;
-use self::entry::Entry;
+use self::claim::{EntryClaim, MapRef, UnresolvedKey};
+use self::entries::MapStripe;
+use self::entry::KeyEntry;
 use self::loads::Round;
 pub use self::lookup::{Found, Lookup, Vacancy};
 pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
 pub use self::retain::Retain;
 use super::state::{Access, Usage};
-use super::stripes::{Shared, Stripes};
+use super::stripes::{SharedStripes, Stripes};
 use crate::sync::Arc;
 use crate::types::{HashSeed, Key, Token, token_of_now};
 
 /// Reads an entry, and its round if it has one.
-type Look<K, V, R> = fn(&Entry<K, V>, Option<&Round<V>>) -> R;
+type Look<K, V, R> = fn(&KeyEntry<K, V>, Option<&Round<V>>) -> R;
 
 /// A borrowed form of `K` from which a [`LockMap`] can make a key of its own.
 ///
@@ -77,7 +77,7 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// # }
 /// ```
 pub struct LockMap<K, V> {
-    shared: Arc<Shared<Entries<K, V>>>,
+    shared: Arc<SharedStripes<MapStripe<K, V>>>,
 }
 
 /// # Creating a map
@@ -95,7 +95,7 @@ impl<K, V> LockMap<K, V> {
     }
 
     fn above(seed: HashSeed, floor: Token) -> Self {
-        let shared = Arc::new(Shared::new(seed, floor, Entries::new));
+        let shared = Arc::new(SharedStripes::new(seed, floor, MapStripe::new));
         Self { shared }
     }
 }
@@ -111,8 +111,8 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         &self,
         key: &'k Q,
         identity: Key,
-    ) -> Wanted<'_, 'k, K, V, Q> {
-        Wanted {
+    ) -> UnresolvedKey<'_, 'k, K, V, Q> {
+        UnresolvedKey {
             map: &self.shared,
             hash: self.stripes().hash(identity),
             key,
@@ -120,12 +120,12 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         }
     }
 
-    fn claim(&self, key: K, access: Access) -> Claim<'_, K, V> {
+    fn claim(&self, key: K, access: Access) -> EntryClaim<'_, K, V> {
         let hash = self.stripes().hash(self.identity(&key));
         let mut key = Some(key);
         let id = self.stripes().stripe(hash).pin_own(hash, &mut key);
-        let claim = id.map_or_else(Claim::none, |id| {
-            Claim::new(MapRef::Borrowed(&self.shared), id, access)
+        let claim = id.map_or_else(EntryClaim::none, |id| {
+            EntryClaim::new(MapRef::Borrowed(&self.shared), id, access)
         });
         // If this panics, the claim is dropped. As the value that is returned, it would leak.
         drop(key);
@@ -556,7 +556,7 @@ impl<K, V> LockMap<K, V> {
     }
 
     #[inline]
-    fn stripes(&self) -> &Stripes<Entries<K, V>> {
+    fn stripes(&self) -> &Stripes<MapStripe<K, V>> {
         &self.shared.stripes
     }
 

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::state::{Access, Ticket};
-use super::table::{Name, TableRef};
+use super::table::{HashedIdentity, TableRef};
 use super::waiting::{block, cooperate};
 use crate::types::FencingToken;
 
@@ -24,7 +24,7 @@ use crate::types::FencingToken;
 pub struct Lock<'t> {
     /// `None` once the guard has it.
     table: Option<TableRef<'t>>,
-    name: Name,
+    name: HashedIdentity,
     access: Access,
     /// Of its waiter, while it is in the queue.
     ticket: Option<Ticket>,
@@ -32,7 +32,7 @@ pub struct Lock<'t> {
 
 impl<'t> Lock<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn new(table: TableRef<'t>, name: Name, access: Access) -> Self {
+    pub(super) fn new(table: TableRef<'t>, name: HashedIdentity, access: Access) -> Self {
         Self {
             table: Some(table),
             name,
@@ -154,7 +154,7 @@ impl fmt::Debug for Lock<'_> {
 pub struct Guard<'t> {
     /// `None` once another guard has the lock.
     table: Option<TableRef<'t>>,
-    name: Name,
+    name: HashedIdentity,
     token: FencingToken,
 }
 

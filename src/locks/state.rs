@@ -79,7 +79,7 @@ impl Holders {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket(NonZeroU64);
 
-struct Waiter {
+struct PlainWaiter {
     ticket: Ticket,
     access: Access,
     /// `None` in a *gap*: the waiter has given up. To close each gap at once would take time in the
@@ -90,7 +90,7 @@ struct Waiter {
 #[derive(Default)]
 struct Queue {
     /// In the order of their tickets. The first is no gap, and at most half of them are.
-    waiters: VecDeque<Waiter>,
+    waiters: VecDeque<PlainWaiter>,
     gaps: usize,
     /// The number of tickets so far.
     tickets: u64,
@@ -128,13 +128,13 @@ impl Queue {
 
 /// The holders and the waiters of a key. The default is a free key.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct PlainLockState {
     holders: Holders,
     /// From the first waiter until the key is free.
     queue: Option<Box<Queue>>,
 }
 
-impl State {
+impl PlainLockState {
     /// A free key has no waiters either.
     #[inline]
     pub(super) fn is_free(&self) -> bool {
@@ -169,7 +169,7 @@ impl State {
         let queue = self.queue.get_or_insert_default();
         let ticket = Ticket(NonZeroU64::MIN.saturating_add(queue.tickets));
         queue.tickets += 1;
-        queue.waiters.push_back(Waiter {
+        queue.waiters.push_back(PlainWaiter {
             ticket,
             access,
             waker,
@@ -237,7 +237,7 @@ impl State {
             return;
         };
         let mut leaves =
-            |first: &mut Waiter| first.waker.is_none() || self.holders.admit(first.access);
+            |first: &mut PlainWaiter| first.waker.is_none() || self.holders.admit(first.access);
         while let Some(first) = queue.waiters.pop_front_if(&mut leaves) {
             match first.waker {
                 Some(granted) => wakes.add(granted),

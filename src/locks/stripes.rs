@@ -107,14 +107,14 @@ impl Tokens {
 pub(super) struct Counted<S>(Arc<Stripes<S>>);
 
 /// The state of a `Locks` or a `LockMap`, and of its clones.
-pub(super) struct Shared<S> {
+pub(super) struct SharedStripes<S> {
     pub(super) stripes: Arc<Stripes<S>>,
     /// A thread's owned guards share one of these. With one count for all, threads would contend
     /// although their keys differ.
     counted: [OnceLock<Arc<Counted<S>>>; COUNTS],
 }
 
-impl<S> Shared<S> {
+impl<S> SharedStripes<S> {
     /// All tokens are above `floor`.
     pub(super) fn new(seed: HashSeed, floor: Token, stripe: fn(Tokens) -> S) -> Self {
         let stripes = Arc::new(Stripes {
@@ -138,7 +138,7 @@ impl<S> Shared<S> {
 
 /// The reference by which a future or a guard reaches its stripes.
 pub(super) enum StripesRef<'s, S> {
-    Borrowed(&'s Shared<S>),
+    Borrowed(&'s SharedStripes<S>),
     Owned(Arc<Counted<S>>),
 }
 

@@ -1,4 +1,5 @@
-//! The table of a `Locks`: the [`State`] of each key that is in use, by the key's identity.
+//! The table of a `Locks`: the [`PlainLockState`] of each key that is in use, by the key's
+//! identity.
 //!
 //! A stripe has room for one key in the cache line of its mutex, and a hash table for all others.
 //! So a call usually moves one line between threads, and not three.
@@ -9,7 +10,7 @@ use std::task::{Poll, Waker, ready};
 
 use hashbrown::HashTable;
 
-use super::state::{Access, State, Ticket, Usage, Wakes};
+use super::state::{Access, PlainLockState, Ticket, Usage, Wakes};
 use super::stripes::{Stripes, StripesRef, Tokens, shrink};
 use crate::types::{FencingToken, Key};
 
@@ -27,27 +28,27 @@ struct Packed(Key);
 
 /// The identity of a key, with its hash.
 #[derive(Clone, Copy)]
-pub(super) struct Name {
+pub(super) struct HashedIdentity {
     identity: Packed,
     hash: u64,
 }
 
-impl Name {
+impl HashedIdentity {
     #[inline]
     pub(super) fn identity(&self) -> Key {
         self.identity.0
     }
 }
 
-struct Entry {
+struct PlainEntry {
     identity: Packed,
-    state: State,
+    state: PlainLockState,
 }
 
-impl Entry {
+impl PlainEntry {
     #[inline]
     fn free(identity: Packed) -> Self {
-        let state = State::default();
+        let state = PlainLockState::default();
         Self { identity, state }
     }
 }
@@ -55,9 +56,9 @@ impl Entry {
 /// The keys of one stripe.
 pub(super) struct Keys {
     /// It may be free. Even then, its key is not among the others.
-    first: Entry,
+    first: PlainEntry,
     /// None of them is free.
-    others: Option<Box<HashTable<Entry>>>,
+    others: Option<Box<HashTable<PlainEntry>>>,
     /// Of all these keys.
     holders: usize,
     tokens: Tokens,
@@ -66,7 +67,7 @@ pub(super) struct Keys {
 impl Keys {
     pub(super) fn new(tokens: Tokens) -> Self {
         Self {
-            first: Entry::free(Packed(Key::from_raw(0))),
+            first: PlainEntry::free(Packed(Key::from_raw(0))),
             others: None,
             holders: 0,
             tokens,
@@ -75,7 +76,7 @@ impl Keys {
 
     /// The state of a key. If that is free, the caller has to lock it.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn state(&mut self, name: &Name, table: &Table) -> &mut State {
+    fn state(&mut self, name: &HashedIdentity, table: &Table) -> &mut PlainLockState {
         if self.holders == 0 {
             self.first.identity = name.identity;
         } else if self.first.identity != name.identity {
@@ -85,7 +86,11 @@ impl Keys {
     }
 
     #[inline(never)]
-    fn state_slow(&mut self, Name { identity, hash }: Name, table: &Table) -> &mut State {
+    fn state_slow(
+        &mut self,
+        HashedIdentity { identity, hash }: HashedIdentity,
+        table: &Table,
+    ) -> &mut PlainLockState {
         let others = self.others.get_or_insert_default();
         let entry = match others.find_entry(hash, |other| other.identity == identity) {
             Ok(found) => found.into_mut(),
@@ -94,7 +99,9 @@ impl Keys {
                 &mut self.first
             }
             Err(absent) => (absent.into_table())
-                .insert_unique(hash, Entry::free(identity), |other| table.rehash(other))
+                .insert_unique(hash, PlainEntry::free(identity), |other| {
+                    table.rehash(other)
+                })
                 .into_mut(),
         };
         &mut entry.state
@@ -102,7 +109,12 @@ impl Keys {
 
     /// Takes a step that may change the holders of a key that is in use.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn change<R>(&mut self, name: &Name, table: &Table, step: impl FnOnce(&mut State) -> R) -> R {
+    fn change<R>(
+        &mut self,
+        name: &HashedIdentity,
+        table: &Table,
+        step: impl FnOnce(&mut PlainLockState) -> R,
+    ) -> R {
         if self.first.identity == name.identity {
             counting(&mut self.holders, &mut self.first.state, step)
         } else {
@@ -113,9 +125,9 @@ impl Keys {
     #[inline(never)]
     fn change_slow<R>(
         &mut self,
-        Name { identity, hash }: Name,
+        HashedIdentity { identity, hash }: HashedIdentity,
         table: &Table,
-        step: impl FnOnce(&mut State) -> R,
+        step: impl FnOnce(&mut PlainLockState) -> R,
     ) -> R {
         let others = self.others.as_mut().expect("a key in use has an entry");
         let Ok(mut found) = others.find_entry(hash, |other| other.identity == identity) else {
@@ -132,7 +144,11 @@ impl Keys {
 
 /// Takes the step, and keeps the stripe's count of `holders`.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn counting<R>(holders: &mut usize, state: &mut State, step: impl FnOnce(&mut State) -> R) -> R {
+fn counting<R>(
+    holders: &mut usize,
+    state: &mut PlainLockState,
+    step: impl FnOnce(&mut PlainLockState) -> R,
+) -> R {
     *holders -= state.holders();
     let result = step(state);
     *holders += state.holders();
@@ -141,15 +157,15 @@ fn counting<R>(holders: &mut usize, state: &mut State, step: impl FnOnce(&mut St
 
 impl Table {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn name<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> Name {
+    pub(super) fn name<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> HashedIdentity {
         let identity = self.identity::<K>(key);
-        Name {
+        HashedIdentity {
             identity: Packed(identity),
             hash: self.hash(identity),
         }
     }
 
-    fn rehash(&self, entry: &Entry) -> u64 {
+    fn rehash(&self, entry: &PlainEntry) -> u64 {
         self.hash(entry.identity.0)
     }
 
@@ -157,9 +173,9 @@ impl Table {
         self.each().map(|keys| keys.holders).sum()
     }
 
-    pub(super) fn usage(&self, name: &Name) -> Usage {
+    pub(super) fn usage(&self, name: &HashedIdentity) -> Usage {
         let keys = self.stripe(name.hash);
-        let is_it = |entry: &Entry| entry.identity == name.identity;
+        let is_it = |entry: &PlainEntry| entry.identity == name.identity;
         let entry = if is_it(&keys.first) {
             Some(&keys.first)
         } else {
@@ -173,7 +189,7 @@ impl Table {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn poll(
         &self,
-        name: &Name,
+        name: &HashedIdentity,
         access: Access,
         ticket: &mut Option<Ticket>,
         waker: Option<&Waker>,
@@ -194,7 +210,12 @@ impl Table {
     }
 
     #[inline(never)]
-    fn poll_queued(&self, name: Name, ticket: Ticket, waker: Option<&Waker>) -> Poll<FencingToken> {
+    fn poll_queued(
+        &self,
+        name: HashedIdentity,
+        ticket: Ticket,
+        waker: Option<&Waker>,
+    ) -> Poll<FencingToken> {
         let mut replaced = None;
         let mut keys = self.stripe(name.hash);
         if keys.state(&name, self).poll(ticket, waker, &mut replaced) {
@@ -206,24 +227,24 @@ impl Table {
 
     /// Leaves the queue, and returns the waker. A lock that was granted meanwhile passes on.
     #[inline(never)]
-    pub(super) fn cancel(&self, name: Name, ticket: Ticket) -> Option<Waker> {
+    pub(super) fn cancel(&self, name: HashedIdentity, ticket: Ticket) -> Option<Waker> {
         let mut wakes = Wakes::default();
         let mut keys = self.stripe(name.hash);
         keys.change(&name, self, |state| state.cancel(ticket, &mut wakes))
     }
 
     #[inline]
-    pub(super) fn unlock(&self, name: &Name) {
+    pub(super) fn unlock(&self, name: &HashedIdentity) {
         self.unlock_inlined(name);
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn unlock_inlined(&self, name: &Name) {
+    pub(super) fn unlock_inlined(&self, name: &HashedIdentity) {
         let mut wakes = Wakes::default();
         (self.stripe(name.hash)).change(name, self, |state| state.unlock(&mut wakes));
     }
 
-    pub(super) fn downgrade(&self, name: &Name) {
+    pub(super) fn downgrade(&self, name: &HashedIdentity) {
         let mut wakes = Wakes::default();
         (self.stripe(name.hash)).change(name, self, |state| state.downgrade(&mut wakes));
     }

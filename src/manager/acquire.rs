@@ -303,19 +303,19 @@ pub struct Acquire<'m> {
     /// All other options, if there are any. Its copies of the fields above are out of date until
     /// [`grant_or_join`](Self::grant_or_join) is called.
     extras: ManuallyDrop<Option<Box<Extras>>>,
-    state: ManuallyDrop<State>,
+    state: ManuallyDrop<AcquireState>,
 }
 
 type Answer = Result<Acquired, AcquireError>;
 
 #[derive(Debug)]
-pub(super) enum State {
+pub(super) enum AcquireState {
     New,
     Done,
     Waiting(Arc<Waiter>),
 }
 
-impl State {
+impl AcquireState {
     #[inline]
     fn waits(&self) -> bool {
         matches!(self, Self::Waiting(_))
@@ -335,7 +335,7 @@ impl<'m> Acquire<'m> {
             options: None,
             session: ManuallyDrop::new(None),
             extras: ManuallyDrop::new(extras),
-            state: ManuallyDrop::new(State::New),
+            state: ManuallyDrop::new(AcquireState::New),
         }
     }
 
@@ -367,14 +367,14 @@ impl<'m> Acquire<'m> {
             options: Some(request.options).filter(|options| *options != LeaseOptions::default()),
             session: ManuallyDrop::new(request.session.take()),
             extras: ManuallyDrop::new(Some(Box::new(Extras::Request(request)))),
-            state: ManuallyDrop::new(State::New),
+            state: ManuallyDrop::new(AcquireState::New),
         }
     }
 
     /// Goes on with a waiter that is in the queue already.
     pub(super) fn with_waiter(mut self, waiter: Arc<Waiter>) -> Self {
-        debug_assert!(matches!(*self.state, State::New), "it has not begun");
-        *self.state = State::Waiting(waiter);
+        debug_assert!(matches!(*self.state, AcquireState::New), "it has not begun");
+        *self.state = AcquireState::Waiting(waiter);
         self
     }
 
@@ -408,7 +408,7 @@ impl<'m> Acquire<'m> {
             options: self.options,
             session: ManuallyDrop::new(self.session.take()),
             extras: ManuallyDrop::new(self.extras.take()),
-            state: ManuallyDrop::new(std::mem::replace(&mut *self.state, State::Done)),
+            state: ManuallyDrop::new(std::mem::replace(&mut *self.state, AcquireState::Done)),
         }
     }
 
@@ -421,7 +421,7 @@ impl<'m> Acquire<'m> {
     /// to the engine.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_bare(&self) -> bool {
-        self.extras.is_none() && self.session.is_none() && matches!(*self.state, State::New)
+        self.extras.is_none() && self.session.is_none() && matches!(*self.state, AcquireState::New)
     }
 
     /// Grants the lease if its key is not in use. A future has its options in memory, so a grant
@@ -612,11 +612,11 @@ impl<'m> Acquire<'m> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn wait_for(&mut self, timeout: Duration) -> Result<Lease<'m>, AcquireError> {
-        if let State::Done = *self.state {
+        if let AcquireState::Done = *self.state {
             return Err(AcquireError::TimedOut);
         }
         let waits = self.waits;
-        if timeout.is_zero() && matches!(*self.state, State::New) {
+        if timeout.is_zero() && matches!(*self.state, AcquireState::New) {
             self.waits = WaitPolicy::ForKey;
         }
         self.lift_max_wait();
@@ -658,14 +658,14 @@ impl<'m> Acquire<'m> {
         if self.engine.is_closed() {
             return Err(AcquireError::Closed);
         }
-        if !matches!(*self.state, State::New) {
+        if !matches!(*self.state, AcquireState::New) {
             // It was polled before. Dropping it leaves the queue.
             return Err(AcquireError::TimedOut);
         }
         if self.is_coordinated() {
             return self.try_coordinated();
         }
-        *self.state = State::Done;
+        *self.state = AcquireState::Done;
         let entered = self.grant_or_join(false)?;
         Ok(self.engine.get().requests().granted_now(entered)?)
     }
@@ -722,7 +722,7 @@ impl<'m> Acquire<'m> {
     /// Those of that method.
     pub fn holder(&self) -> Result<Option<Holder>, ValidateError> {
         if self.engine.is_closed()
-            || matches!(&*self.state, State::Waiting(waiter) if waiter.is_answered())
+            || matches!(&*self.state, AcquireState::Waiting(waiter) if waiter.is_answered())
         {
             return Ok(None);
         }
@@ -1026,7 +1026,7 @@ impl<'m> Acquire<'m> {
     }
 
     fn block_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Answer {
-        if let State::New = *self.state
+        if let AcquireState::New = *self.state
             && !self.is_coordinated()
             && !self.engine.is_closed()
             && let Poll::Ready(answer) = self.join_slow()
@@ -1084,7 +1084,7 @@ impl<'m> Acquire<'m> {
                 && !glance.is_closed_to(self.mode)
                 && let Ok(acquired) = queues.grant_plain(&self.plain, self.mode, Given::Pinned)
             {
-                self.set_state(State::Done);
+                self.set_state(AcquireState::Done);
                 return Poll::Ready(Ok(acquired));
             }
             if !glance.seems_free() {
@@ -1111,9 +1111,9 @@ impl<'m> Acquire<'m> {
 
     /// Leaves a state that has nothing to drop.
     #[inline]
-    fn set_state(&mut self, next: State) {
+    fn set_state(&mut self, next: AcquireState) {
         debug_assert!(
-            !matches!(*self.state, State::Waiting(_)),
+            !matches!(*self.state, AcquireState::Waiting(_)),
             "the waiter would leak"
         );
         self.state = ManuallyDrop::new(next);
@@ -1122,10 +1122,10 @@ impl<'m> Acquire<'m> {
     /// Grants any request, or joins the queue. The next poll stores the waker.
     #[inline(never)]
     fn join_slow(&mut self) -> Poll<Answer> {
-        *self.state = State::Done;
+        *self.state = AcquireState::Done;
         match self.grant_or_join(true)? {
             EnterResult::Waiting(waiter) => {
-                *self.state = State::Waiting(waiter);
+                *self.state = AcquireState::Waiting(waiter);
                 Poll::Pending
             }
             EnterResult::Granted(acquired) => Poll::Ready(Ok(acquired)),
@@ -1143,7 +1143,8 @@ impl<'m> Acquire<'m> {
 
     #[inline(never)]
     fn leave(&mut self) {
-        if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
+        if let AcquireState::Waiting(waiter) =
+            std::mem::replace(&mut *self.state, AcquireState::Done)
             && !self.engine.is_closed()
         {
             self.engine.get().queues().leave(&waiter);
@@ -1174,7 +1175,7 @@ impl<'m> Acquire<'m> {
         if !self.engine.is_closed()
             && let Some((acquired, _)) = self.grant_fast::<true>(self.engine.get())
         {
-            self.set_state(State::Done);
+            self.set_state(AcquireState::Done);
             return Poll::Ready(Ok(acquired));
         }
         self.poll_answer(context)
@@ -1190,12 +1191,12 @@ impl<'m> Acquire<'m> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll_fast(&mut self, context: &Context<'_>) -> Poll<Answer> {
         match &*self.state {
-            State::New if self.is_coordinated() => return self.poll_coordinated(context),
-            State::New if self.engine.is_closed() => {
-                self.set_state(State::Done);
+            AcquireState::New if self.is_coordinated() => return self.poll_coordinated(context),
+            AcquireState::New if self.engine.is_closed() => {
+                self.set_state(AcquireState::Done);
                 return Poll::Ready(Err(AcquireError::Closed));
             }
-            State::New => {
+            AcquireState::New => {
                 let glance = self.glance();
                 if let Some(glance) = glance
                     && glance.seems_queued()
@@ -1205,7 +1206,7 @@ impl<'m> Acquire<'m> {
                 }
                 return self.ask_table(glance, context);
             }
-            State::Waiting(waiter) => {
+            AcquireState::Waiting(waiter) => {
                 let max_hold = self.options.as_ref().and_then(|options| options.max_hold);
                 if let Some(acquired) = self
                     .engine
@@ -1213,14 +1214,15 @@ impl<'m> Acquire<'m> {
                     .queues()
                     .take_in_force(waiter, max_hold.is_some())
                 {
-                    if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
+                    if let AcquireState::Waiting(waiter) =
+                        std::mem::replace(&mut *self.state, AcquireState::Done)
                     {
                         waiter.recycle();
                     }
                     return Poll::Ready(Ok(acquired));
                 }
             }
-            State::Done => {}
+            AcquireState::Done => {}
         }
         self.poll_slow(context)
     }
@@ -1229,7 +1231,7 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            let State::Waiting(waiter) = &*self.state else {
+            let AcquireState::Waiting(waiter) = &*self.state else {
                 return Poll::Pending;
             };
             // This check comes before the lease is taken. A lease that is over by now never had a
@@ -1239,7 +1241,7 @@ impl<'m> Acquire<'m> {
             {
                 // The lease may last through its owner's other holds. This hold leaves no trace.
                 if self.engine.is_closed() {
-                    *self.state = State::Done;
+                    *self.state = AcquireState::Done;
                     return Poll::Ready(Err(AcquireError::Closed));
                 }
                 self.engine.get().queues().leave(waiter);
@@ -1249,7 +1251,7 @@ impl<'m> Acquire<'m> {
                 continue;
             }
             let answer = ready!(waiter.poll(context));
-            *self.state = State::Done;
+            *self.state = AcquireState::Done;
             return Poll::Ready(match (answer, self.options) {
                 (Ok(acquired), Some(options)) if options.max_hold.is_some() => {
                     Ok(self.start_renewal(&acquired))
@@ -1291,7 +1293,7 @@ fn joining<'r>(
 /// Makes the waiter of a request that has nothing more than these, and keeps it in its state.
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn begin_wait(
-    state: &mut ManuallyDrop<State>,
+    state: &mut ManuallyDrop<AcquireState>,
     JoinRequest {
         plain,
         mode,
@@ -1303,7 +1305,7 @@ fn begin_wait(
     waker: Option<Waker>,
 ) -> Arc<Waiter> {
     let waiter = Waiter::spare((plain, mode, waits), (options, reentrant), None, at, waker);
-    *state = ManuallyDrop::new(State::Waiting(Arc::clone(&waiter)));
+    *state = ManuallyDrop::new(AcquireState::Waiting(Arc::clone(&waiter)));
     waiter
 }
 
@@ -1352,7 +1354,7 @@ impl<'m> Future for Acquire<'m> {
             return Poll::Ready(Ok(Lease::with_engine(engine, key, owner, &acquired)));
         };
         let located = if let Some(located) = self.grant_fast::<true>(engine) {
-            self.set_state(State::Done);
+            self.set_state(AcquireState::Done);
             located
         } else {
             ready!(self.poll_borrowed(engine, context))?

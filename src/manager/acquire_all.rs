@@ -41,10 +41,10 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 pub(crate) use self::names::Names;
-use super::coordinated::{self, Pending};
+use super::coordinated::{self, CoordinatedRequest};
 use super::engine_ref::EngineRef;
 use super::multi_lease::{Backing, DeferredSet, SPARE};
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use super::{Acquire, LockManager, MultiLease, Session};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Patience, RemoteGuard};
@@ -135,7 +135,7 @@ impl LockManager {
             owner: owner.into(),
             ttl,
             max_hold: None,
-            state: State::Untried,
+            state: AcquireAllState::Untried,
         }
     }
 }
@@ -152,7 +152,7 @@ impl LockManager {
 #[must_use = "an acquisition does nothing until it is awaited or waited for"]
 pub struct AcquireAll<'m> {
     /// Dropped before the names, which its leases may need.
-    state: State<'m>,
+    state: AcquireAllState<'m>,
     engine: EngineRef<'m>,
     /// Sorted, without duplicates, and with space for their tokens.
     keys: Vec<(Key, FencingToken)>,
@@ -163,13 +163,13 @@ pub struct AcquireAll<'m> {
     max_hold: Option<Duration>,
 }
 
-enum State<'m> {
+enum AcquireAllState<'m> {
     Untried,
     Gathering(Gathering<'m>),
     /// The keys have to be acquired one by one, in a session.
     NeedsSession,
     Underway(Box<Underway<'m>>),
-    Coordinated(Pending<CoordinatedGrant>),
+    Coordinated(CoordinatedRequest<CoordinatedGrant>),
     Done,
 }
 
@@ -237,23 +237,26 @@ impl<'m> AcquireAll<'m> {
     /// ```
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
-        if !matches!(self.state, State::Done) {
+        if !matches!(self.state, AcquireAllState::Done) {
             self.state = self.first_state();
         }
         self
     }
 
     /// Only a session has a timer that renews the leases.
-    fn first_state<'n>(&self) -> State<'n> {
+    fn first_state<'n>(&self) -> AcquireAllState<'n> {
         match self.max_hold {
-            Some(_) => State::NeedsSession,
-            None => State::Untried,
+            Some(_) => AcquireAllState::NeedsSession,
+            None => AcquireAllState::Untried,
         }
     }
 
     /// Whether it has not begun. No call leaves it in need of a session.
     fn is_new(&self) -> bool {
-        matches!(self.state, State::Untried | State::NeedsSession)
+        matches!(
+            self.state,
+            AcquireAllState::Untried | AcquireAllState::NeedsSession
+        )
     }
 
     /// Acquires all keys now, or none, and returns why that is not possible. Never waits.
@@ -262,7 +265,7 @@ impl<'m> AcquireAll<'m> {
     ///
     /// Those of [`Acquire::try_now`], for the first key that is refused.
     pub fn try_now(self) -> Result<MultiLease<'m>, AcquireError> {
-        blocking(self.try_with(Wait::Block))
+        blocking(self.try_with(WaitForAnswer::Block))
     }
 
     /// Like [`try_now`](Self::try_now), but awaits the answers of the keys' shards on a
@@ -276,10 +279,10 @@ impl<'m> AcquireAll<'m> {
     ///
     /// That of this type.
     pub async fn try_async(self) -> Result<MultiLease<'m>, AcquireError> {
-        self.try_with(Wait::Yield).await
+        self.try_with(WaitForAnswer::Yield).await
     }
 
-    async fn try_with(mut self, wait: Wait) -> Result<MultiLease<'m>, AcquireError> {
+    async fn try_with(mut self, wait: WaitForAnswer) -> Result<MultiLease<'m>, AcquireError> {
         if !self.is_new() {
             return Err(AcquireError::TimedOut);
         }
@@ -287,7 +290,7 @@ impl<'m> AcquireAll<'m> {
             return Ok(self.guard_of(set));
         }
         // Releases the keys of a record.
-        self.state = State::Done;
+        self.state = AcquireAllState::Done;
         if self.engine.get().coordinator().is_some() {
             return self.try_coordinated(wait).await;
         }
@@ -363,7 +366,7 @@ impl<'m> AcquireAll<'m> {
     ///
     /// Those of [`Acquire::wait_for`](crate::Acquire::wait_for).
     pub fn wait_for(&mut self, timeout: Duration) -> Result<MultiLease<'m>, AcquireError> {
-        if let State::Done = self.state {
+        if let AcquireAllState::Done = self.state {
             return Err(AcquireError::TimedOut);
         }
         self.block(Some(timeout))
@@ -381,15 +384,15 @@ impl<'m> AcquireAll<'m> {
     /// Those of [`LockManager::holder`](crate::LockManager::holder).
     pub fn holder(&self) -> Result<Option<Holder>, ValidateError> {
         match &self.state {
-            State::Underway(underway) => underway.next.holder(),
-            State::Gathering(Gathering {
+            AcquireAllState::Underway(underway) => underway.next.holder(),
+            AcquireAllState::Gathering(Gathering {
                 held,
                 waiter: Some(waiter),
                 ..
             }) if !self.engine.is_closed() && !waiter.is_answered() => {
                 super::distributed::obstacle(self.engine.get(), self.keys[*held].0)
             }
-            State::Coordinated(_) => self.holder_elsewhere(),
+            AcquireAllState::Coordinated(_) => self.holder_elsewhere(),
             _ => Ok(None),
         }
     }
@@ -418,11 +421,11 @@ impl<'m> AcquireAll<'m> {
     /// gives the result to a guard.
     #[inline(never)]
     fn grant_fast(&mut self) -> Option<SlotInSession> {
-        if !matches!(self.state, State::Untried) {
+        if !matches!(self.state, AcquireAllState::Untried) {
             return None;
         }
         // The old states have nothing to drop.
-        std::mem::forget(std::mem::replace(&mut self.state, State::Done));
+        std::mem::forget(std::mem::replace(&mut self.state, AcquireAllState::Done));
         let plain = self.plain(Key::from_raw(0));
         let granted = if self.engine.is_closed() {
             None
@@ -434,12 +437,12 @@ impl<'m> AcquireAll<'m> {
         };
         let state = match granted {
             Some((set, held)) if held == self.keys.len() => return Some(set),
-            Some((set, held)) => State::Gathering(Gathering {
+            Some((set, held)) => AcquireAllState::Gathering(Gathering {
                 set: self.deferred(set),
                 held,
                 waiter: None,
             }),
-            None => State::NeedsSession,
+            None => AcquireAllState::NeedsSession,
         };
         std::mem::forget(std::mem::replace(&mut self.state, state));
         None
@@ -469,7 +472,7 @@ impl<'m> AcquireAll<'m> {
     fn gather(&mut self, context: &Context<'_>) -> Poll<Option<SlotInSession>> {
         let engine = self.engine.get();
         let plain = self.plain(Key::from_raw(0));
-        let State::Gathering(gathering) = &mut self.state else {
+        let AcquireAllState::Gathering(gathering) = &mut self.state else {
             return Poll::Ready(None);
         };
         let set = gathering.set.record.expect("it leaves with this state");
@@ -486,7 +489,7 @@ impl<'m> AcquireAll<'m> {
                     if engine.sessions().keep_set(set) {
                         return Poll::Pending;
                     }
-                    self.state = State::NeedsSession;
+                    self.state = AcquireAllState::NeedsSession;
                     return Poll::Ready(None);
                 }
                 let Some(acquired) = waiter.answer.take_if(|_| true) else {
@@ -518,7 +521,7 @@ impl<'m> AcquireAll<'m> {
             match engine.sessions().extend_set(set, &plain, rest) {
                 Some(more) if more == rest.len() => {
                     gathering.set.record = None;
-                    self.state = State::Done;
+                    self.state = AcquireAllState::Done;
                     return Poll::Ready(Some(set));
                 }
                 Some(more) if gathering.held + more > before => gathering.held += more,
@@ -541,7 +544,7 @@ impl<'m> AcquireAll<'m> {
         if let Some(waiter) = waiter {
             next = next.with_waiter(waiter);
         }
-        self.state = State::Underway(Box::new(Underway {
+        self.state = AcquireAllState::Underway(Box::new(Underway {
             next,
             held: self.keys[..held].to_vec(),
             session,
@@ -553,7 +556,7 @@ impl<'m> AcquireAll<'m> {
     ///
     /// If it has begun already, it releases its keys and starts over.
     pub fn into_owned(mut self) -> AcquireAll<'static> {
-        self.state = State::Done;
+        self.state = AcquireAllState::Done;
         AcquireAll {
             names: std::mem::take(&mut self.names),
             engine: self.engine.to_owned_ref(),
@@ -571,17 +574,22 @@ impl<'m> AcquireAll<'m> {
             return self.poll_coordinated(context);
         }
         'anew: loop {
-            let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
-                State::Coordinated(_) | State::Done => return Poll::Pending,
-                State::Underway(underway) => (underway, false),
-                State::Untried | State::Gathering(_) | State::NeedsSession => match self.begin() {
-                    Ok(underway) => (Box::new(underway), true),
-                    Err(error) => return self.finish(Err(error)),
-                },
-            };
+            let (mut underway, begins) =
+                match std::mem::replace(&mut self.state, AcquireAllState::Done) {
+                    AcquireAllState::Coordinated(_) | AcquireAllState::Done => {
+                        return Poll::Pending;
+                    }
+                    AcquireAllState::Underway(underway) => (underway, false),
+                    AcquireAllState::Untried
+                    | AcquireAllState::Gathering(_)
+                    | AcquireAllState::NeedsSession => match self.begin() {
+                        Ok(underway) => (Box::new(underway), true),
+                        Err(error) => return self.finish(Err(error)),
+                    },
+                };
             let engine = self.engine.get();
             if !begins && !engine.sessions().keep_gathering(underway.session.core()) {
-                self.state = State::NeedsSession;
+                self.state = AcquireAllState::NeedsSession;
                 continue;
             }
             if !underway.held.is_empty() {
@@ -595,13 +603,13 @@ impl<'m> AcquireAll<'m> {
                             // polled.
                             engine.sessions().set_timer(underway.session.core());
                         }
-                        self.state = State::Underway(underway);
+                        self.state = AcquireAllState::Underway(underway);
                         return Poll::Pending;
                     }
                     // Either the authority was lost, and all keys with it, or the thread was paused
                     // for a TTL.
                     Poll::Ready(Err(AcquireError::SessionOver)) => {
-                        self.state = State::NeedsSession;
+                        self.state = AcquireAllState::NeedsSession;
                         continue 'anew;
                     }
                     Poll::Ready(Err(error)) => return self.finish(Err(error)),
@@ -618,7 +626,7 @@ impl<'m> AcquireAll<'m> {
                 Ok(Some(all)) => return self.finish(Ok(all)),
                 Err(error) => return self.finish(Err(error)),
                 // The session has released the remaining keys, and all are acquired again.
-                Ok(None) => self.state = State::NeedsSession,
+                Ok(None) => self.state = AcquireAllState::NeedsSession,
             }
         }
     }
@@ -707,7 +715,7 @@ impl<'m> AcquireAll<'m> {
         &mut self,
         result: Result<MultiLease<'m>, AcquireError>,
     ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
-        self.state = State::Done;
+        self.state = AcquireAllState::Done;
         Poll::Ready(result)
     }
 }

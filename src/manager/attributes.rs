@@ -2,7 +2,7 @@
 
 use super::by_key::{Named, ask};
 use super::lease::renew_error;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use super::{Lease, LockManager};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::KeyOp;
@@ -24,7 +24,7 @@ async fn amend(
     engine: &Engine,
     Subject { named, token, hold }: Subject<'_>,
     amendment: Amendment,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<u32, RenewError> {
     let key = named.key;
     let op = match hold {
@@ -60,7 +60,7 @@ async fn set_value(
     engine: &Engine,
     lease: Subject<'_>,
     value: Value,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<(), RenewError> {
     let length = value.len();
     if length > Value::MAX_LEN {
@@ -74,7 +74,7 @@ async fn keep_permits(
     engine: &Engine,
     lease: Subject<'_>,
     count: u32,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<(), RenewError> {
     // A count out of range changes nothing, and the error gets the number of the lease's permits.
     let kept = if count == 0 { MAX_PERMITS } else { count };
@@ -120,7 +120,12 @@ impl Lease<'_> {
     /// ```
     pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
         let engine = self.open_engine()?;
-        blocking(set_value(engine, self.subject(), value.into(), Wait::Block))
+        blocking(set_value(
+            engine,
+            self.subject(),
+            value.into(),
+            WaitForAnswer::Block,
+        ))
     }
 
     /// Like [`set_value`](Self::set_value), for a task.
@@ -133,7 +138,7 @@ impl Lease<'_> {
             self.open_engine()?,
             self.subject(),
             value.into(),
-            Wait::Yield,
+            WaitForAnswer::Yield,
         )
         .await
     }
@@ -170,7 +175,12 @@ impl Lease<'_> {
     #[doc(alias = "split")]
     pub fn keep_permits(&self, count: u32) -> Result<(), RenewError> {
         let engine = self.open_engine()?;
-        blocking(keep_permits(engine, self.subject(), count, Wait::Block))
+        blocking(keep_permits(
+            engine,
+            self.subject(),
+            count,
+            WaitForAnswer::Block,
+        ))
     }
 
     /// Like [`keep_permits`](Self::keep_permits), for a task.
@@ -179,7 +189,13 @@ impl Lease<'_> {
     ///
     /// Those of that method.
     pub async fn keep_permits_async(&self, count: u32) -> Result<(), RenewError> {
-        keep_permits(self.open_engine()?, self.subject(), count, Wait::Yield).await
+        keep_permits(
+            self.open_engine()?,
+            self.subject(),
+            count,
+            WaitForAnswer::Yield,
+        )
+        .await
     }
 
     fn open_engine(&self) -> Result<&Engine, RenewError> {
@@ -217,7 +233,12 @@ impl LockManager {
         value: impl Into<Value>,
     ) -> Result<(), RenewError> {
         let lease = self.subject(&key, token);
-        blocking(set_value(&self.engine, lease, value.into(), Wait::Block))
+        blocking(set_value(
+            &self.engine,
+            lease,
+            value.into(),
+            WaitForAnswer::Block,
+        ))
     }
 
     /// Like [`set_value`](Self::set_value), for a task.
@@ -232,7 +253,7 @@ impl LockManager {
         value: impl Into<Value>,
     ) -> Result<(), RenewError> {
         let lease = self.subject(&key, token);
-        set_value(&self.engine, lease, value.into(), Wait::Yield).await
+        set_value(&self.engine, lease, value.into(), WaitForAnswer::Yield).await
     }
 
     /// Like [`Lease::keep_permits`], for the lease with that token.
@@ -247,7 +268,12 @@ impl LockManager {
         count: u32,
     ) -> Result<(), RenewError> {
         let lease = self.subject(&key, token);
-        blocking(keep_permits(&self.engine, lease, count, Wait::Block))
+        blocking(keep_permits(
+            &self.engine,
+            lease,
+            count,
+            WaitForAnswer::Block,
+        ))
     }
 
     /// Like [`keep_permits`](Self::keep_permits), for a task.
@@ -261,7 +287,13 @@ impl LockManager {
         token: FencingToken,
         count: u32,
     ) -> Result<(), RenewError> {
-        keep_permits(&self.engine, self.subject(&key, token), count, Wait::Yield).await
+        keep_permits(
+            &self.engine,
+            self.subject(&key, token),
+            count,
+            WaitForAnswer::Yield,
+        )
+        .await
     }
 
     /// Gives a semaphore a limit of its own, also while its permits are held.
@@ -302,7 +334,7 @@ impl LockManager {
     #[doc(alias = "add_permits")]
     #[doc(alias = "set_permits")]
     pub fn set_limit(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
-        blocking(self.set_limit_with(&key, Some(limit), Wait::Block))
+        blocking(self.set_limit_with(&key, Some(limit), WaitForAnswer::Block))
     }
 
     /// Like [`set_limit`](Self::set_limit), for a task.
@@ -311,7 +343,8 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn set_limit_async(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
-        self.set_limit_with(&key, Some(limit), Wait::Yield).await
+        self.set_limit_with(&key, Some(limit), WaitForAnswer::Yield)
+            .await
     }
 
     /// Removes the limit that [`set_limit`](Self::set_limit) has set, if there is one. The `of` of
@@ -321,7 +354,7 @@ impl LockManager {
     ///
     /// [`LimitError::InUse`] while more permits are held than the lowest `of` among their holders.
     pub fn clear_limit(&self, key: impl ToKey) -> Result<(), LimitError> {
-        blocking(self.set_limit_with(&key, None, Wait::Block))
+        blocking(self.set_limit_with(&key, None, WaitForAnswer::Block))
     }
 
     /// Like [`clear_limit`](Self::clear_limit), for a task.
@@ -330,7 +363,7 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn clear_limit_async(&self, key: impl ToKey) -> Result<(), LimitError> {
-        self.set_limit_with(&key, None, Wait::Yield).await
+        self.set_limit_with(&key, None, WaitForAnswer::Yield).await
     }
 
     fn subject<'n>(&self, key: &'n impl ToKey, token: FencingToken) -> Subject<'n> {
@@ -345,7 +378,7 @@ impl LockManager {
         &self,
         key: &impl ToKey,
         limit: Option<u32>,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<(), LimitError> {
         if let Some(of) = limit.filter(|&of| !Mode::Permit { of }.is_valid()) {
             return Err(LimitError::Permits { of });

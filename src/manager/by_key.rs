@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::coordinated::{self, answer, target};
 use super::lease::bad_ttl;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use super::{Lease, LockManager, Lost};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{
@@ -76,10 +76,10 @@ struct Reach {
 }
 
 impl Reach {
-    fn of(op: &KeyOp, wait: Wait) -> Self {
+    fn of(op: &KeyOp, wait: WaitForAnswer) -> Self {
         let is_holders = matches!(op, KeyOp::Validate | KeyOp::Renew(_) | KeyOp::Release);
         Self {
-            needs_leader: is_holders || matches!(wait, Wait::Yield),
+            needs_leader: is_holders || matches!(wait, WaitForAnswer::Yield),
             is_change: !matches!(op, KeyOp::Validate | KeyOp::Holder | KeyOp::Holders),
         }
     }
@@ -90,7 +90,7 @@ pub(crate) struct Asked<'e> {
     engine: &'e Engine,
     call: KeyCall,
     token: FencingToken,
-    wait: Wait,
+    wait: WaitForAnswer,
 }
 
 /// Begins a call, unless this node answers by itself.
@@ -100,7 +100,7 @@ pub(crate) fn ask<'e>(
     engine: &'e Engine,
     op: KeyOp,
     (named, token): (Named<'_>, Option<FencingToken>),
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Option<Asked<'e>> {
     let (coordinator, target) = named.elsewhere(engine, Reach::of(&op, wait))?;
     let lease = (target, token.map_or(Token::NONE, FencingToken::to_token));
@@ -117,7 +117,7 @@ pub(crate) async fn results(
     engine: &Engine,
     call: KeyCall,
     count: usize,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Vec<KeyResult> {
     let results = answer(engine, wait, async {
         Ok::<_, TransactionError>(call.await)
@@ -216,7 +216,7 @@ impl LockManager {
         op: KeyOp,
         key: &impl ToKey,
         token: Option<FencingToken>,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Option<Asked<'_>> {
         self.engine.coordinator()?;
         ask(&self.engine, op, (self.named(key), token), wait)
@@ -260,7 +260,7 @@ impl LockManager {
         &self,
         named: Named<'_>,
         plain: &PlainRequest,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Option<Result<Acquired, AcquireError>> {
         let engine = &*self.engine;
         // Like any grant, it returns only a lease that is durable.
@@ -301,7 +301,7 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         self.check_ttl(ttl)?;
-        match self.ask(KeyOp::Renew(ttl), &key, Some(token), Wait::Yield) {
+        match self.ask(KeyOp::Renew(ttl), &key, Some(token), WaitForAnswer::Yield) {
             Some(asked) => asked.deadline().await,
             None => self.renew(key, token, ttl),
         }
@@ -317,7 +317,7 @@ impl LockManager {
         key: impl ToKey,
         token: FencingToken,
     ) -> Result<(), ReleaseError> {
-        match self.ask(KeyOp::Release, &key, Some(token), Wait::Yield) {
+        match self.ask(KeyOp::Release, &key, Some(token), WaitForAnswer::Yield) {
             Some(asked) => asked.released().await,
             None => self.release(key, token),
         }
@@ -333,7 +333,7 @@ impl LockManager {
         key: impl ToKey,
         token: FencingToken,
     ) -> Result<Holder, ValidateError> {
-        match self.ask(KeyOp::Validate, &key, Some(token), Wait::Yield) {
+        match self.ask(KeyOp::Validate, &key, Some(token), WaitForAnswer::Yield) {
             Some(asked) => asked.validated().await,
             None => self.validate(key, token),
         }
@@ -345,7 +345,7 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn holder_async(&self, key: impl ToKey) -> Result<Option<Holder>, ValidateError> {
-        match self.ask(KeyOp::Holder, &key, None, Wait::Yield) {
+        match self.ask(KeyOp::Holder, &key, None, WaitForAnswer::Yield) {
             Some(asked) => Ok(asked.holders().await?.pop()),
             None => self.query(&key, || self.longest_holder(self.key(&key))),
         }
@@ -357,7 +357,7 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn holders_async(&self, key: impl ToKey) -> Result<Vec<Holder>, ValidateError> {
-        match self.ask(KeyOp::Holders, &key, None, Wait::Yield) {
+        match self.ask(KeyOp::Holders, &key, None, WaitForAnswer::Yield) {
             Some(asked) => asked.holders().await,
             None => self.query(&key, || self.all_holders(self.key(&key))),
         }
@@ -369,7 +369,7 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn revoke_async(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
-        match self.ask(KeyOp::Revoke, &key, None, Wait::Yield) {
+        match self.ask(KeyOp::Revoke, &key, None, WaitForAnswer::Yield) {
             Some(asked) => asked.revoked().await,
             None => self.revoke(key),
         }
@@ -394,7 +394,10 @@ impl LockManager {
             ttl,
             at_least: Token::NONE,
         };
-        let Some(acquired) = self.replace_anywhere(named, &plain, Wait::Yield).await else {
+        let Some(acquired) = self
+            .replace_anywhere(named, &plain, WaitForAnswer::Yield)
+            .await
+        else {
             return self.replace(key, plain.owner, ttl);
         };
         let located = self.engine.locate(acquired?);
@@ -407,7 +410,7 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn lift_delay_async(&self, key: impl ToKey) -> Result<Duration, LiftError> {
-        match self.ask(KeyOp::LiftDelay, &key, None, Wait::Yield) {
+        match self.ask(KeyOp::LiftDelay, &key, None, WaitForAnswer::Yield) {
             Some(asked) => asked.lifted().await,
             None => self.lift_delay(key),
         }
@@ -425,7 +428,7 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         self.check_ttl(ttl)?;
-        match self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Yield) {
+        match self.ask(KeyOp::SetTtl(ttl), &key, Some(token), WaitForAnswer::Yield) {
             Some(asked) => asked.deadline().await,
             None => self.set_ttl(key, token, ttl),
         }
@@ -443,7 +446,12 @@ impl LockManager {
         owner: impl Into<OwnerId>,
     ) -> Result<(), RenewError> {
         let owner = owner.into();
-        match self.ask(KeyOp::Transfer(owner), &key, Some(token), Wait::Yield) {
+        match self.ask(
+            KeyOp::Transfer(owner),
+            &key,
+            Some(token),
+            WaitForAnswer::Yield,
+        ) {
             Some(asked) => asked.deadline().await.map(drop),
             None => self.transfer(key, token, owner),
         }
@@ -462,7 +470,12 @@ impl LockManager {
         at_least: FencingToken,
     ) -> Result<Timestamp, RenewError> {
         match self
-            .renew_at_least_anywhere(self.named(&key), (token, at_least), ttl, Wait::Yield)
+            .renew_at_least_anywhere(
+                self.named(&key),
+                (token, at_least),
+                ttl,
+                WaitForAnswer::Yield,
+            )
             .await
         {
             Some(renewed) => renewed,
@@ -476,7 +489,7 @@ impl LockManager {
         named: Named<'_>,
         (token, at_least): (FencingToken, FencingToken),
         ttl: Duration,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Option<Result<Timestamp, RenewError>> {
         let is_renewed = at_least <= token && self.check_ttl(ttl).is_ok();
         let op = if is_renewed {

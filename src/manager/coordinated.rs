@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 pub(crate) use super::remote::answer;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use crate::engine::Engine;
 use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{
@@ -25,9 +25,9 @@ use crate::types::{Key, Mode, OwnerId, Timestamp, Token};
 const SHORTEST_HOLD: Duration = Duration::from_secs(1);
 
 /// A request for locks that is under way. Dropping it gives the request up.
-pub(crate) struct Pending<T>(Box<PendingLocks<T>>);
+pub(crate) struct CoordinatedRequest<T>(Box<PendingLocks<T>>);
 
-impl<T> Pending<T> {
+impl<T> CoordinatedRequest<T> {
     pub(crate) fn new(
         request: impl Future<Output = Result<T, AcquireError>> + Send + Sync + 'static,
     ) -> Self {
@@ -42,16 +42,20 @@ impl<T> Pending<T> {
     }
 
     /// The answer to a request that waits in no queue.
-    pub(crate) async fn answer(self, engine: &Engine, wait: Wait) -> Result<T, AcquireError> {
+    pub(crate) async fn answer(
+        self,
+        engine: &Engine,
+        wait: WaitForAnswer,
+    ) -> Result<T, AcquireError> {
         answer(engine, wait, *self.0).await
     }
 
     pub(crate) fn block(self, engine: &Engine) -> Result<T, AcquireError> {
-        blocking(self.answer(engine, Wait::Block))
+        blocking(self.answer(engine, WaitForAnswer::Block))
     }
 }
 
-impl<T> fmt::Debug for Pending<T> {
+impl<T> fmt::Debug for CoordinatedRequest<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Pending")
     }
@@ -179,7 +183,7 @@ pub(super) fn try_acquire(
     let name = name_of(engine, plain.key, given);
     let request = lease_request(plain, mode);
     let asking = acquire(engine, coordinator, plain.key, name, request)?;
-    blocking(answer(engine, Wait::Block, asking))
+    blocking(answer(engine, WaitForAnswer::Block, asking))
 }
 
 pub(super) fn session_error(error: TransactionError) -> SessionError {
@@ -195,7 +199,7 @@ pub(super) fn session_error(error: TransactionError) -> SessionError {
 pub(super) async fn live_until(
     engine: &Engine,
     guard: &Arc<dyn RemoteGuard>,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Option<Timestamp> {
     // The guard has noted the result.
     let _ = answer(engine, wait, Arc::clone(guard).call(GuardOp::Check)).await;

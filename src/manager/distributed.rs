@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::LockManager;
 use super::by_key::{Asked, Named, ask};
 use super::lease::{self, bad_ttl};
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::KeyOp;
 use crate::engine::ticks::{BadTtl, TimedRenewal};
@@ -205,7 +205,7 @@ impl LockManager {
     /// Like [`release`](Self::release), but it never waits, so it suits a drop.
     pub(crate) fn release_in_background(&self, key: Key, token: FencingToken) {
         if self
-            .ask(KeyOp::Release, &key, Some(token), Wait::Skip)
+            .ask(KeyOp::Release, &key, Some(token), WaitForAnswer::Skip)
             .is_none()
         {
             // An error says that the lease is over.
@@ -306,7 +306,7 @@ impl LockManager {
             bytes,
         };
         let token = FencingToken::granted(name.token);
-        ask(&self.engine, op, (named, Some(token)), Wait::Block)
+        ask(&self.engine, op, (named, Some(token)), WaitForAnswer::Block)
     }
 
     #[inline(never)]

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::remote::{Wait, may_wait};
+use super::remote::{WaitForAnswer, may_wait};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Answer, Confirmed};
@@ -84,14 +84,14 @@ impl CommitFailure {
 pub(crate) async fn outcome(
     engine: &Engine,
     commit: &Commit,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<Timestamp, CommitFailure> {
     let answer = poll_fn(|context| commit.poll(context));
     let answer = match wait {
-        Wait::Block if may_wait() => commit
+        WaitForAnswer::Block if may_wait() => commit
             .now()
             .or_else(|| block_on(answer, None, Some(engine))),
-        Wait::Yield => Some(answer.await),
+        WaitForAnswer::Yield => Some(answer.await),
         _ => commit.now(),
     };
     answer.unwrap_or(Err(CommitFailure::Stalled))

@@ -18,7 +18,7 @@ use self::distributed::{may_be_in_export, release_slow};
 use super::Lost;
 use super::durable::Durable;
 use super::engine_ref::EngineRef;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use crate::engine::ticks::{BadTtl, TimedRenewal};
 use crate::engine::{Engine, LocatedLease};
 use crate::error::{DurableError, ReleaseError, RenewError};
@@ -302,7 +302,7 @@ impl Lease<'_> {
         }
         let until = match self.renew_here(ttl) {
             Some(until) => until,
-            None => self.renew_remote(ttl, Wait::Yield).await,
+            None => self.renew_remote(ttl, WaitForAnswer::Yield).await,
         };
         Ok(self.engine.get().time.start_of(until?))
     }
@@ -373,7 +373,7 @@ impl Lease<'_> {
     /// Dropping it is like dropping the guard.
     pub async fn release_async(mut self) -> Result<(), ReleaseError> {
         self.begin_release()
-            .result(self.engine.get(), Wait::Yield)
+            .result(self.engine.get(), WaitForAnswer::Yield)
             .await
     }
 }
@@ -465,9 +465,9 @@ impl Lease<'_> {
     /// Returns the deadline of the lease on the manager's clock: when it ends unless it is renewed,
     /// or when it ended.
     ///
-    /// Under an authority lease (a *term*) it is never beyond the end of the term: the lease is
-    /// safe until then, even if this process is paused. It then advances with each renewal of the
-    /// term.
+    /// If the lease would not survive its node, it is never beyond the end of the node's authority
+    /// lease (its *term*): the lease is safe until then, even if this process is paused. It then
+    /// advances with each renewal of the term.
     ///
     /// Costs a few loads for a lease without options, unless a resize has moved it. Takes a lock
     /// for other leases.
@@ -707,7 +707,7 @@ impl Lease<'_> {
     ///
     /// Those of [`renew`](Self::renew), except those about the TTL.
     pub fn downgrade(&mut self) -> Result<(), RenewError> {
-        blocking(self.downgrade_with(Wait::Block))
+        blocking(self.downgrade_with(WaitForAnswer::Block))
     }
 
     /// Like [`downgrade`](Self::downgrade), but awaits the answer on a
@@ -721,7 +721,7 @@ impl Lease<'_> {
     ///
     /// A call that was polled continues, so rely on the shared mode only.
     pub async fn downgrade_async(&mut self) -> Result<(), RenewError> {
-        self.downgrade_with(Wait::Yield).await
+        self.downgrade_with(WaitForAnswer::Yield).await
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::durable::Durable;
 use super::engine_ref::EngineRef;
 use super::lease::bad_ttl;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use super::{Lost, Session};
 use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::RemoteGuard;
@@ -176,7 +176,7 @@ impl MultiLease<'_> {
     /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost,
     /// or else of the first key.
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        blocking(self.renew_with(ttl, Wait::Block))
+        blocking(self.renew_with(ttl, WaitForAnswer::Block))
     }
 
     /// Like [`renew`](Self::renew), but awaits the answer on a
@@ -190,7 +190,7 @@ impl MultiLease<'_> {
     ///
     /// May be dropped at any time. A call that was polled continues.
     pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        self.renew_with(ttl, Wait::Yield).await
+        self.renew_with(ttl, WaitForAnswer::Yield).await
     }
 
     /// The token by which an error names the whole set.
@@ -198,7 +198,11 @@ impl MultiLease<'_> {
         self.held.first().map_or(FencingToken::MIN, |held| held.1)
     }
 
-    async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
+    async fn renew_with(
+        &self,
+        ttl: Duration,
+        wait: WaitForAnswer,
+    ) -> Result<Timestamp, RenewError> {
         if let Backing::Coordinated(set) = &self.backing {
             return set.renew(self.first_token(), ttl, wait).await;
         }
@@ -250,7 +254,7 @@ impl MultiLease<'_> {
 
     #[inline(never)]
     fn release_blocking(self) -> Result<(), ReleaseError> {
-        blocking(self.release_slow(Wait::Block))
+        blocking(self.release_slow(WaitForAnswer::Block))
     }
 
     /// Like [`release`](Self::release), but awaits the answer on a
@@ -267,7 +271,7 @@ impl MultiLease<'_> {
         if self.release_fast() {
             return Ok(());
         }
-        self.release_slow(Wait::Yield).await
+        self.release_slow(WaitForAnswer::Yield).await
     }
 
     #[inline]
@@ -278,7 +282,7 @@ impl MultiLease<'_> {
         }
     }
 
-    async fn release_slow(&self, wait: Wait) -> Result<(), ReleaseError> {
+    async fn release_slow(&self, wait: WaitForAnswer) -> Result<(), ReleaseError> {
         if let Backing::Coordinated(set) = &self.backing {
             return set.release(self.first_token(), wait).await;
         }

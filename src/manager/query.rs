@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::remote::Wait;
+use super::remote::WaitForAnswer;
 use super::{Events, LockManager, Lost};
 use crate::engine::SeenLease;
 #[cfg(feature = "histograms")]
@@ -27,14 +27,15 @@ impl LockManager {
     /// [reservation](crate::Builder::reservation) never fails.
     ///
     /// - [`Unanswered`](ValidateError::Unanswered) if the node of the key has not answered.
-    /// - [`NotServed`](ValidateError::NotServed) as for [`Node::holder`](crate::Node::holder).
+    /// - [`NotServed`](ValidateError::NotServed) as for
+    ///   [`Node::local_holder`](crate::Node::local_holder).
     /// - [`AuthorityLost`](ValidateError::AuthorityLost) while the manager has no authority, since
     ///   another one may have granted the key.
     pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, ValidateError> {
         if !self.engine.time.is_distributed() {
             return Ok(self.longest_holder(self.key(&key)));
         }
-        match self.ask(KeyOp::Holder, &key, None, Wait::Block) {
+        match self.ask(KeyOp::Holder, &key, None, WaitForAnswer::Block) {
             Some(asked) => Ok(asked.holders_now()?.pop()),
             None => self.query(&key, || self.longest_holder(self.key(&key))),
         }
@@ -65,7 +66,7 @@ impl LockManager {
     ///
     /// Those of [`holder`](Self::holder).
     pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, ValidateError> {
-        match self.ask(KeyOp::Holders, &key, None, Wait::Block) {
+        match self.ask(KeyOp::Holders, &key, None, WaitForAnswer::Block) {
             Some(asked) => asked.holders_now(),
             None => self.query(&key, || self.all_holders(self.key(&key))),
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lease::renew_error;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use super::{Lease, LockManager};
 use crate::engine::RaiseFailure;
 use crate::engine::seam::coordination::KeyOp;
@@ -31,7 +31,7 @@ impl LockManager {
     ///
     /// [`RevokeError::NotHeld`] if the key has no live lease.
     pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
-        if let Some(asked) = self.ask(KeyOp::Revoke, &key, None, Wait::Block) {
+        if let Some(asked) = self.ask(KeyOp::Revoke, &key, None, WaitForAnswer::Block) {
             return blocking(asked.revoked());
         }
         let raw = self.key(&key);
@@ -96,9 +96,9 @@ impl LockManager {
         if engine.spaces().of(plain.key).is_some() {
             return Err(AcquireError::NotInSpace);
         }
-        let elsewhere = engine
-            .coordinator()
-            .and_then(|_| blocking(self.replace_anywhere(self.named(&key), &plain, Wait::Block)));
+        let elsewhere = engine.coordinator().and_then(|_| {
+            blocking(self.replace_anywhere(self.named(&key), &plain, WaitForAnswer::Block))
+        });
         let acquired = elsewhere.unwrap_or_else(|| {
             let mut request = AcquireRequest::plain(plain);
             request.name = engine.shards().name_of(plain.key, &key);
@@ -149,7 +149,7 @@ impl LockManager {
     #[doc(alias = "clear_lock_delay")]
     #[doc(alias = "force_unlock")]
     pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
-        if let Some(asked) = self.ask(KeyOp::LiftDelay, &key, None, Wait::Block) {
+        if let Some(asked) = self.ask(KeyOp::LiftDelay, &key, None, WaitForAnswer::Block) {
             return blocking(asked.lifted());
         }
         let raw = self.key(&key);
@@ -202,7 +202,7 @@ impl LockManager {
         if engine.coordinator().is_some() {
             self.check_ttl(ttl)?;
         }
-        if let Some(asked) = self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Block) {
+        if let Some(asked) = self.ask(KeyOp::SetTtl(ttl), &key, Some(token), WaitForAnswer::Block) {
             return blocking(asked.deadline());
         }
         let term = engine.authority().term_end(name.key, name.token);
@@ -218,7 +218,7 @@ impl LockManager {
         if engine.coordinator().is_some() {
             // No caller waits for this copy. It stops the coordinator's renewal, and tells its
             // guards.
-            drop(self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Yield));
+            drop(self.ask(KeyOp::SetTtl(ttl), &key, Some(token), WaitForAnswer::Yield));
         }
         Ok(engine.time.start_of(deadline.min(term)))
     }
@@ -268,7 +268,12 @@ impl LockManager {
     ) -> Result<(), RenewError> {
         let name = self.engine.name(self.key(&key), token.to_token());
         let owner = owner.into();
-        if let Some(asked) = self.ask(KeyOp::Transfer(owner), &key, Some(token), Wait::Block) {
+        if let Some(asked) = self.ask(
+            KeyOp::Transfer(owner),
+            &key,
+            Some(token),
+            WaitForAnswer::Block,
+        ) {
             return blocking(asked.deadline()).map(drop);
         }
         if let Some(lock) = self.in_space(name.key, token) {
@@ -327,7 +332,8 @@ impl LockManager {
         }
         if engine.coordinator().is_some() {
             let tokens = (token, at_least);
-            let asked = self.renew_at_least_anywhere(self.named(&key), tokens, ttl, Wait::Block);
+            let asked =
+                self.renew_at_least_anywhere(self.named(&key), tokens, ttl, WaitForAnswer::Block);
             if let Some(renewed) = blocking(asked) {
                 return renewed;
             }

@@ -1,7 +1,7 @@
 //! How a guard waits for the answer of its coordinator.
 //!
-//! Each such call is written once, as an `async fn` that takes a [`Wait`]. Its blocking form runs
-//! it with [`blocking`].
+//! Each such call is written once, as an `async fn` that takes a [`WaitForAnswer`]. Its blocking
+//! form runs it with [`blocking`].
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -31,7 +31,7 @@ pub(super) fn may_wait() -> bool {
 
 /// How the caller waits for a missing answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Wait {
+pub(crate) enum WaitForAnswer {
     /// The thread blocks, so the call is never pending.
     Block,
     /// The task yields. Its thread may be the one that carries the call.
@@ -40,7 +40,7 @@ pub(crate) enum Wait {
     Skip,
 }
 
-/// Runs a call that does not [yield](Wait::Yield).
+/// Runs a call that does not [yield](WaitForAnswer::Yield).
 #[inline]
 pub(crate) fn blocking<T>(call: impl Future<Output = T>) -> T {
     match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
@@ -55,13 +55,15 @@ pub(crate) fn blocking<T>(call: impl Future<Output = T>) -> T {
 #[inline(never)]
 pub(crate) fn answer<T, E: From<TransactionError>>(
     engine: &Engine,
-    wait: Wait,
+    wait: WaitForAnswer,
     call: impl Future<Output = Result<T, E>>,
 ) -> impl Future<Output = Result<T, E>> {
     Box::pin(async move {
         let answer = match wait {
-            Wait::Yield => Some(call.await),
-            Wait::Block if may_wait() => block_on(call, real_time_limit(engine), Some(engine)),
+            WaitForAnswer::Yield => Some(call.await),
+            WaitForAnswer::Block if may_wait() => {
+                block_on(call, real_time_limit(engine), Some(engine))
+            }
             _ => match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(answer) => Some(answer),
                 Poll::Pending => None,
@@ -91,11 +93,11 @@ pub(crate) enum RemoteFailure {
 /// Waits for the call of a coordinated lease. Returns the tick until which the lease is safe.
 pub(crate) async fn confirmed_until(
     engine: &Engine,
-    wait: Wait,
+    wait: WaitForAnswer,
     call: Calling<'static, Confirmed>,
 ) -> Result<Tick, RemoteFailure> {
     let answered = match wait {
-        Wait::Yield => call.await,
+        WaitForAnswer::Yield => call.await,
         _ => answer(engine, wait, call).await,
     };
     match answered {

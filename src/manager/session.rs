@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::durable::Durable;
 use super::engine_ref::EngineRef;
 use super::lost::Lost;
-use super::remote::{Wait, blocking};
+use super::remote::{WaitForAnswer, blocking};
 use super::{Acquire, Lease, LockManager, coordinated};
 use crate::engine::seam::coordination::SessionOp;
 use crate::error::{AcquireError, DurableError, SessionError};
@@ -280,7 +280,7 @@ impl Session<'_> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
-        let kept = self.prolong(self.core.ttl, Wait::Yield).await;
+        let kept = self.prolong(self.core.ttl, WaitForAnswer::Yield).await;
         kept.unwrap_or(Err(SessionError::Over))
     }
 
@@ -296,7 +296,7 @@ impl Session<'_> {
     /// of its leases has left the node. [`SessionError::AuthorityLost`] if it is
     /// closed now, but its term had lapsed.
     pub fn close(self) -> Result<(), SessionError> {
-        blocking(self.kept_open().end(Wait::Block))
+        blocking(self.kept_open().end(WaitForAnswer::Block))
     }
 
     /// Like [`close`](Self::close), but awaits the answer on a
@@ -311,7 +311,7 @@ impl Session<'_> {
     /// Dropping it before its first poll is like dropping the session. A call that was polled
     /// continues.
     pub async fn close_async(self) -> Result<(), SessionError> {
-        self.kept_open().end(Wait::Yield).await
+        self.kept_open().end(WaitForAnswer::Yield).await
     }
 
     /// Returns the same handle, whose drop leaves the session as it is.
@@ -321,7 +321,7 @@ impl Session<'_> {
     }
 
     /// Closes the session, and releases its leases.
-    pub(super) async fn end(&self, wait: Wait) -> Result<(), SessionError> {
+    pub(super) async fn end(&self, wait: WaitForAnswer) -> Result<(), SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
@@ -365,9 +365,9 @@ impl Session<'_> {
     }
 
     /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
-    /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end
-    /// of the term. It is not in the future while a lease has [left](Self::take_moved) the
-    /// node.
+    /// alive, or when it was to end. A term bounds it as it does
+    /// [that of a lease](crate::Lease::deadline). It is not in the future while a lease has
+    /// [left](Self::take_moved) the node.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let engine = self.engine.get();

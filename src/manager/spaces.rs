@@ -10,7 +10,7 @@ use crate::table::{LeaseMiss, RenewalFailure};
 use crate::types::{FencingToken, Key, OwnerId, Tick, Token};
 
 /// The name of a lock in a space.
-pub(super) struct InSpace<'m> {
+pub(super) struct NameInSpace<'m> {
     engine: &'m Engine,
     space: Arc<SpaceCore>,
     key: Key,
@@ -20,8 +20,8 @@ pub(super) struct InSpace<'m> {
 impl LockManager {
     /// `None` if the key is of no space.
     #[inline]
-    pub(super) fn in_space(&self, key: Key, token: FencingToken) -> Option<InSpace<'_>> {
-        Some(InSpace {
+    pub(super) fn in_space(&self, key: Key, token: FencingToken) -> Option<NameInSpace<'_>> {
+        Some(NameInSpace {
             engine: &self.engine,
             space: self.engine.spaces().of(key)?,
             key,
@@ -30,7 +30,7 @@ impl LockManager {
     }
 }
 
-impl InSpace<'_> {
+impl NameInSpace<'_> {
     fn name(&self) -> (Key, Token) {
         (self.key, self.token.to_token())
     }

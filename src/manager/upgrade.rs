@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use self::distributed::explain;
 use super::Lease;
-use super::acquire::State;
-use super::coordinated::{self, Pending, as_timeout};
-use super::remote::{Wait, blocking};
+use super::acquire::AcquireState;
+use super::coordinated::{self, CoordinatedRequest, as_timeout};
+use super::remote::{WaitForAnswer, blocking};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::Patience;
 use crate::error::AcquireError;
@@ -127,9 +127,9 @@ pub struct Upgrade<'a, 'm> {
 struct Upgrading {
     mode: Mode,
     ttl: Duration,
-    state: State,
+    state: AcquireState,
     /// The request, on a coordinating node. The state stays `New` meanwhile.
-    coordinated: Option<Pending<Acquired>>,
+    coordinated: Option<CoordinatedRequest<Acquired>>,
 }
 
 impl<'a, 'm> Upgrade<'a, 'm> {
@@ -180,7 +180,7 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     /// Those of [`wait_timeout`](Self::wait_timeout). After any other result, each later call
     /// returns `TimedOut` at once.
     pub fn wait_for(&mut self, timeout: Duration) -> Result<(), AcquireError> {
-        if let State::Done = self.upgrading.state {
+        if let AcquireState::Done = self.upgrading.state {
             return Err(AcquireError::TimedOut);
         }
         self.upgrading.lift_max_wait(self.lease);
@@ -195,7 +195,7 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     /// Those of [`Lease::upgrade`], and [`AcquireError::Held`] with a lease that is in the way.
     /// [`AcquireError::TimedOut`] if the upgrade was polled before: it then leaves the queue.
     pub fn try_now(self) -> Result<(), AcquireError> {
-        blocking(self.try_with(Wait::Block))
+        blocking(self.try_with(WaitForAnswer::Block))
     }
 
     /// Like [`try_now`](Self::try_now), but awaits the answer of the key's shard on a
@@ -209,10 +209,10 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     ///
     /// That of this type.
     pub async fn try_async(self) -> Result<(), AcquireError> {
-        self.try_with(Wait::Yield).await
+        self.try_with(WaitForAnswer::Yield).await
     }
 
-    async fn try_with(mut self, wait: Wait) -> Result<(), AcquireError> {
+    async fn try_with(mut self, wait: WaitForAnswer) -> Result<(), AcquireError> {
         let Self { lease, upgrading } = &mut self;
         if !upgrading.is_new() {
             return Err(AcquireError::TimedOut);
@@ -256,13 +256,13 @@ impl Upgrading {
         Self {
             mode,
             ttl,
-            state: State::New,
+            state: AcquireState::New,
             coordinated: None,
         }
     }
 
     fn is_new(&self) -> bool {
-        matches!(self.state, State::New) && self.coordinated.is_none()
+        matches!(self.state, AcquireState::New) && self.coordinated.is_none()
     }
 
     /// The answer of this manager without a wait.
@@ -286,33 +286,33 @@ impl Upgrading {
         lease: &mut Lease<'_>,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), AcquireError>> {
-        if let State::New = self.state {
+        if let AcquireState::New = self.state {
             if self.coordinated.is_some() || lease.is_coordinated() {
                 return self.poll_coordinated(lease, context);
             }
             if lease.covers(self.mode) {
-                self.state = State::Done;
+                self.state = AcquireState::Done;
                 return Poll::Ready(Ok(()));
             }
             match self.begin(lease) {
-                Ok(EnterResult::Waiting(waiter)) => self.state = State::Waiting(waiter),
+                Ok(EnterResult::Waiting(waiter)) => self.state = AcquireState::Waiting(waiter),
                 Ok(EnterResult::Granted(acquired)) => {
-                    self.state = State::Done;
+                    self.state = AcquireState::Done;
                     lease.become_upgraded(&acquired);
                     return Poll::Ready(Ok(()));
                 }
                 Err(error) => {
-                    self.state = State::Done;
+                    self.state = AcquireState::Done;
                     return Poll::Ready(Err(explain(lease, error)));
                 }
             }
         }
-        let State::Waiting(waiter) = &self.state else {
+        let AcquireState::Waiting(waiter) = &self.state else {
             return Poll::Pending;
         };
         match waiter.poll(context) {
             Poll::Ready(answer) => {
-                self.state = State::Done;
+                self.state = AcquireState::Done;
                 Poll::Ready(take_answer(lease, answer).map_err(|error| explain(lease, error)))
             }
             Poll::Pending => Poll::Pending,
@@ -342,7 +342,7 @@ impl Upgrading {
 
     /// Gives up. If the upgrade was granted at this very moment, the lease has its new mode.
     fn leave(&mut self, lease: &mut Lease<'_>) {
-        let State::Waiting(waiter) = &self.state else {
+        let AcquireState::Waiting(waiter) = &self.state else {
             return;
         };
         if lease.engine_ref().is_closed() {
@@ -352,7 +352,7 @@ impl Upgrading {
         if let Some(Ok(acquired)) = waiter.take() {
             lease.become_upgraded(&acquired);
         }
-        self.state = State::Done;
+        self.state = AcquireState::Done;
     }
 }
 

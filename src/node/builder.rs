@@ -317,7 +317,7 @@ impl NodeBuilder {
     /// 7. `lost` by token may resolve at any time after an upgrade.
     /// 8. Checkpoints, calls by token for a range, and the outcomes that a `Once`
     ///    keeps in memory are also about one node. Other nodes learn only that an operation is
-    ///    done.
+    ///    done, unless it [shares](crate::recipes::Once::share_outcomes) its outcomes.
     ///
     /// # Limits
     ///

@@ -143,8 +143,8 @@
 //!   blames no other for the store.
 //!
 //! An evicted member may not know it yet. Each answer of a coordinator's call still holds. But what
-//! is about one node only may be out of date for up to a term: its routes, [`Node::holder`], and
-//! its lists.
+//! is about one node only may be out of date for up to a term: its routes, its lists, and
+//! [`Node::local_holder`].
 //!
 //! # Joins and leaves
 //!

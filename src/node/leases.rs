@@ -77,35 +77,32 @@ impl Node {
         self.renew_through(None, self.key(&key), key, token, ttl)
     }
 
-    /// Returns the live lease of a `key` that this node serves. It asks no other node: on a client
-    /// or a member, call [`holder_async`](crate::LockManager::holder_async).
+    /// Returns the live lease of a `key` that this node serves. Unlike
+    /// [`holder`](crate::LockManager::holder), it asks no other node, and never blocks.
     ///
     /// # Errors
     ///
     /// [`NotServed`] if this node can't know the answer:
     ///
-    /// - The key's shard is not open. This method asks no other node. On a
-    ///   [coordinating](crate::node::NodeBuilder::coordinating) one,
-    ///   [`LockManager::holder`](crate::LockManager::holder) and
-    ///   [`holder_async`](crate::LockManager::holder_async) do.
+    /// - The key's shard is not open.
     /// - It is [`Open`](crate::ShardState::Open), but its term has lapsed. Another node may have
     ///   granted the key.
     /// - Under [`Routing::Ranges`](crate::node::Routing::Ranges), the [key of a
     ///   range](crate::Space::key) does not tell its shard. If the node has no such lock and does
     ///   not serve all keys, the state is [`Unrouted`](crate::ShardState::Unrouted). Try to lock
     ///   the range instead.
-    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
+    pub fn local_holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
         self.locks
             .read_known(&key, || self.locks.longest_holder(self.key(&key)))
     }
 
-    /// Like [`holder`](Self::holder), but returns all live leases of `key`, in the order of their
-    /// tokens.
+    /// Like [`local_holder`](Self::local_holder), but returns all live leases of `key`, in the
+    /// order of their tokens.
     ///
     /// # Errors
     ///
-    /// Those of [`holder`](Self::holder).
-    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
+    /// Those of that method.
+    pub fn local_holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
         self.locks
             .read_known(&key, || self.locks.all_holders(self.key(&key)))
     }

@@ -210,7 +210,7 @@ use super::{Node, ShardError, Span};
 ///
 /// replicas[1].elected(1);
 /// commit(&replicas[1]);
-/// assert_eq!(b.holder("alice")?.map(|holder| holder.token), Some(token));
+/// assert_eq!(b.local_holder("alice")?.map(|holder| holder.token), Some(token));
 /// assert!(a.shards().is_empty());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

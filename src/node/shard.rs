@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Node, NotServed, Routing, Served, ShardInfo, ShardStats, Span};
+use super::{Node, Routing, Served, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::{Acquire, AcquireAll, Durable, Lease, Lost, Session};
 use crate::routing::SlotGate;
@@ -268,21 +268,23 @@ impl Shard<'_> {
 
 /// # Who holds a key
 impl Shard<'_> {
-    /// Returns the live lease of the key, like [`Node::holder`].
+    /// Returns the live lease of the key, like
+    /// [`LockManager::holder`](crate::LockManager::holder).
     ///
     /// # Errors
     ///
     /// Those of that method.
-    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
+    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, ValidateError> {
         self.node.holder(self.inside(key))
     }
 
-    /// Returns all live leases of the key, like [`Node::holders`].
+    /// Returns all live leases of the key, like
+    /// [`LockManager::holders`](crate::LockManager::holders).
     ///
     /// # Errors
     ///
     /// Those of that method.
-    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
+    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, ValidateError> {
         self.node.holders(self.inside(key))
     }
 

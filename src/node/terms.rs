@@ -40,7 +40,7 @@ impl Node {
     ///
     /// - Renewals and heartbeats fail, but still keep their locks from expiring. So keep sending
     ///   them.
-    /// - [`holder`](Self::holder) fails with `NotServed`. Queries without an error, such as `iter`,
+    /// - `holder` fails with `NotServed`. Queries without an error, such as `iter`,
     ///   name the last holders, with no time left.
     /// - A transaction with a lock in a lapsed shard gets no further lock. If its turn comes
     ///   meanwhile, it has to ask again.

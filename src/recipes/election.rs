@@ -462,8 +462,8 @@ impl Leadership {
     /// Never shortens the leadership. Call it at least three times in a TTL. Costs a lookup and
     /// a [`Lease::renew`].
     ///
-    /// The deadline is never beyond the manager's [authority](crate::reservation). The manager then
-    /// extends it with each renewal of the authority, until the TTL is reached.
+    /// The manager's [authority](crate::reservation) bounds the deadline as it does
+    /// [that of a lease](crate::Lease::deadline).
     ///
     /// # Errors
     ///

@@ -22,14 +22,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 
 pub use self::error::JobError;
-use self::ledger::{Entry, Ledger};
+use self::ledger::{Ledger, LedgerEntry};
 pub use self::next_run::NextRun;
 use self::run::Done;
 pub use self::run::Run;
 use self::schedule::Date;
 pub use self::schedule::Schedule;
 use super::keys::{RecipeKey, all_holders_of, prolong, try_to_keep};
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::{AcquireError, Key, LockManager, Timestamp, ToKey};
 
 /// How many missed runs are caught up by default.
@@ -106,12 +106,12 @@ pub struct Job {
     time_limit: Duration,
     is_one_at_a_time: bool,
     date: Option<Arc<dyn Fn() -> SystemTime + Send + Sync>>,
-    memory: Arc<Mutex<Memory>>,
+    memory: Arc<Mutex<JobMemory>>,
 }
 
 /// The knowledge that a job and its clones have beside the ledger.
 #[derive(Default)]
-struct Memory {
+struct JobMemory {
     /// A new job begins there, even if its first calls get no answer.
     first_call: Option<Date>,
     /// A ledger that is missing from now on was lost. The runs since the first call may be done.
@@ -254,19 +254,24 @@ impl Job {
     /// A node keeps the record of a lease, even of a released one, until the deadline that it finds
     /// when the TTL of the request has passed. So a mark asks only for its usual lifetime, and gets
     /// the rest by its token. Otherwise each run would leave a record for weeks (I9).
-    async fn mark(&self, mark: Entry, lifetime: Lifetime, wait: Wait) -> Result<(), AcquireError> {
+    async fn mark(
+        &self,
+        mark: LedgerEntry,
+        lifetime: Lifetime,
+        wait: WaitForAnswer,
+    ) -> Result<(), AcquireError> {
         let acquire = self.locks.acquire(self.key(), mark.owner(), lifetime.usual);
         let token = try_to_keep(acquire.shared(), wait).await?;
         prolong(&self.locks, self.key(), token, lifetime.longest, wait).await
     }
 
-    async fn read(&self, wait: Wait) -> Result<Option<Ledger>, AcquireError> {
+    async fn read(&self, wait: WaitForAnswer) -> Result<Option<Ledger>, AcquireError> {
         let holders = all_holders_of(&self.locks, self.key(), wait).await?;
         Ok(Ledger::of(&holders))
     }
 
     /// Reads the ledger, or begins one, and makes its marks last.
-    async fn open(&self, wait: Wait) -> Result<Ledger, JobError> {
+    async fn open(&self, wait: WaitForAnswer) -> Result<Ledger, JobError> {
         let now = Date::of(self.now());
         let first_call = *self.memory.lock().first_call.get_or_insert(now);
         let lifetime = self.lifetime_of_marks()?;
@@ -276,7 +281,7 @@ impl Job {
             }
             let is_lost = self.memory.lock().has_seen_ledger;
             let floor = if is_lost { now } else { first_call };
-            self.mark(Entry::Floor(floor), lifetime, wait).await?;
+            self.mark(LedgerEntry::Floor(floor), lifetime, wait).await?;
         };
         self.memory.lock().has_seen_ledger = true;
         let ttl = lifetime.longest;

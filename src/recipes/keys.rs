@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::engine::seam::coordination::{KeyFailure, KeyOp, KeyResult};
 use crate::manager::by_key::{Named, results};
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::routing::{NotServed, Routing};
 use crate::table::Pin;
 use crate::types::Token;
@@ -119,7 +119,7 @@ async fn on_any_node(
     locks: &LockManager,
     op: KeyOp,
     leases: &[(Key, Token)],
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Option<Result<Vec<KeyResult>, AcquireError>> {
     let engine = locks.engine();
     let coordinator = engine.coordinator()?;
@@ -140,7 +140,7 @@ async fn on_any_node(
 pub(super) async fn holders_of(
     locks: &LockManager,
     keys: &[Key],
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<Vec<Option<Holder>>, AcquireError> {
     let leases: Vec<_> = keys.iter().map(|&key| (key, Token::NONE)).collect();
     let Some(results) = on_any_node(locks, KeyOp::Holder, &leases, wait).await else {
@@ -155,7 +155,7 @@ pub(super) async fn holders_of(
 pub(super) async fn all_holders_of(
     locks: &LockManager,
     key: Key,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<Vec<Holder>, AcquireError> {
     let Some(results) = on_any_node(locks, KeyOp::Holders, &[(key, Token::NONE)], wait).await
     else {
@@ -171,7 +171,7 @@ pub(super) async fn are_owned(
     locks: &LockManager,
     leases: &[(Key, Token)],
     releases: bool,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<Vec<bool>, AcquireError> {
     let op = if releases {
         KeyOp::ReleaseOwn
@@ -201,10 +201,10 @@ pub(super) async fn prolong(
     key: Key,
     token: FencingToken,
     ttl: Duration,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<(), AcquireError> {
     let renewed = match wait {
-        Wait::Yield => locks.renew_async(key, token, ttl).await,
+        WaitForAnswer::Yield => locks.renew_async(key, token, ttl).await,
         _ => locks.renew(key, token, ttl),
     };
     match renewed {
@@ -219,14 +219,17 @@ pub(super) async fn prolong(
 /// Tries to acquire a lease without a guard, and returns its token.
 pub(super) async fn try_to_keep(
     acquire: Acquire<'_>,
-    wait: Wait,
+    wait: WaitForAnswer,
 ) -> Result<FencingToken, AcquireError> {
     Ok(try_with(acquire, wait).await?.detach())
 }
 
-pub(super) async fn try_with(acquire: Acquire<'_>, wait: Wait) -> Result<Lease<'_>, AcquireError> {
+pub(super) async fn try_with(
+    acquire: Acquire<'_>,
+    wait: WaitForAnswer,
+) -> Result<Lease<'_>, AcquireError> {
     match wait {
-        Wait::Yield => acquire.try_async_slow().await,
+        WaitForAnswer::Yield => acquire.try_async_slow().await,
         _ => acquire.try_now_slow(),
     }
 }

@@ -37,7 +37,7 @@ use crate::engine::seam::coordination::{GuardFuture, KeyResult, SeenHolder};
 use crate::manager::Acquire;
 use crate::manager::by_key::Named;
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::queue::{AcquireRequest, PlainRequest};
 use crate::types::Token;
 use crate::{AcquireError, Lease, Lost, OwnerId};
@@ -152,14 +152,14 @@ pub struct Observer {
     reported: Reported,
     watch: Option<Watch>,
     /// On a coordinating node, this takes the place of a watch.
-    lookup: Lookup,
+    lookup: LeaderLookup,
 }
 
 /// The lookup of the next leader on the node of the key, while it is under way.
 #[derive(Default)]
-struct Lookup(AssertUnwindSafe<Option<GuardFuture<'static, KeyResult>>>);
+struct LeaderLookup(AssertUnwindSafe<Option<GuardFuture<'static, KeyResult>>>);
 
-impl fmt::Debug for Lookup {
+impl fmt::Debug for LeaderLookup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Lookup").field(&self.0.is_some()).finish()
     }
@@ -171,7 +171,7 @@ impl Observer {
             election: election.clone(),
             reported: Reported::NOTHING,
             watch: None,
-            lookup: Lookup::default(),
+            lookup: LeaderLookup::default(),
         }
     }
 
@@ -235,7 +235,7 @@ impl Observer {
     ///
     /// Those of [`changed`](Self::changed), and [`AcquireError::TimedOut`] if there is no change.
     pub fn try_now(&mut self) -> Result<Option<Leader>, AcquireError> {
-        blocking(self.try_with(Wait::Block))
+        blocking(self.try_with(WaitForAnswer::Block))
     }
 
     /// Like [`try_now`](Self::try_now), for a task.
@@ -244,10 +244,10 @@ impl Observer {
     ///
     /// Those of that method.
     pub async fn try_async(&mut self) -> Result<Option<Leader>, AcquireError> {
-        self.try_with(Wait::Yield).await
+        self.try_with(WaitForAnswer::Yield).await
     }
 
-    async fn try_with(&mut self, wait: Wait) -> Result<Option<Leader>, AcquireError> {
+    async fn try_with(&mut self, wait: WaitForAnswer) -> Result<Option<Leader>, AcquireError> {
         let key = [self.election.key()];
         let holder = holders_of(&self.election.locks, &key, wait).await?.pop();
         let found = holder.flatten().map(Leader::from);

@@ -16,11 +16,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::marks::Codec;
-use self::outcomes::{Call, Outcomes, Run};
+use self::outcomes::{Call, OnceRun, Outcomes};
 use super::keys::{RecipeKey, try_with};
 use super::timer::within;
 use crate::manager::coordinated::as_timeout;
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::resources::NotDurable;
 use crate::{AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
@@ -35,7 +35,7 @@ const NEW_TURNS: u32 = 3;
 
 type Fingerprint = Arc<[u8]>;
 
-/// Runs an operation once for each idempotency key, and gives its outcome to all callers.
+/// Runs an operation once for each idempotency key, and gives its outcome to later callers.
 ///
 /// The first caller with a key runs its operation, and holds a lease meanwhile. The others wait,
 /// and get the same outcome. So does a later caller: a client that retries because the response was
@@ -257,12 +257,12 @@ impl<T> Once<T> {
 
     /// Waits until no other caller runs the operation. Each call is an owner of its own, so that
     /// none takes another one's lease for its own.
-    async fn turn(&self, key: Key, wait: Wait) -> Result<Lease<'_>, AcquireError> {
+    async fn turn(&self, key: Key, wait: WaitForAnswer) -> Result<Lease<'_>, AcquireError> {
         let turn = self.locks.acquire(key, OwnerId::unique(), self.ttl);
         match (self.max_wait, wait) {
             (Some(Duration::ZERO), _) => try_with(turn, wait).await.map_err(as_timeout),
-            (Some(limit), Wait::Yield) => within(&self.locks, limit, turn).await?,
-            (None, Wait::Yield) => turn.await,
+            (Some(limit), WaitForAnswer::Yield) => within(&self.locks, limit, turn).await?,
+            (None, WaitForAnswer::Yield) => turn.await,
             (Some(limit), _) => turn.wait_timeout(limit),
             (None, _) => turn.wait(),
         }
@@ -274,7 +274,7 @@ impl<T: Clone> Once<T> {
     async fn run_with<E>(
         &self,
         key: &str,
-        wait: Wait,
+        wait: WaitForAnswer,
         operation: impl AsyncFnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         let name = self.name_of(key);
@@ -307,7 +307,7 @@ impl<T: Clone> Once<T> {
                 Some(mark) => return self.outcome_in(&mark),
                 None => renew(&lease, self.ttl, wait).await,
             }
-            if let Some(run) = Run::begin(&call, lease.token())? {
+            if let Some(run) = OnceRun::begin(&call, lease.token())? {
                 break (lease, run);
             }
             if let Some(outcome) = call.answer() {
@@ -348,9 +348,9 @@ impl<T: Clone> Once<T> {
 }
 
 /// Renews the lease of a turn. One that is over is found when the outcome is stored.
-async fn renew(lease: &Lease<'_>, ttl: Duration, wait: Wait) {
+async fn renew(lease: &Lease<'_>, ttl: Duration, wait: WaitForAnswer) {
     let _ = match wait {
-        Wait::Yield => lease.renew_async(ttl).await,
+        WaitForAnswer::Yield => lease.renew_async(ttl).await,
         _ => lease.renew(ttl),
     };
 }

@@ -59,7 +59,7 @@ use self::error::failures;
 pub use self::lease::QuorumLease;
 pub use self::node::{Claim, Node, NodeError};
 pub use self::request::QuorumRequest;
-use self::round::{Answers, Grant, Timer, deadline, grace, granted};
+use self::round::{Answers, Grant, RoundTimer, deadline, grace, granted};
 #[cfg(feature = "quorum-servers")]
 pub use self::server::Server;
 use crate::FencingToken;
@@ -117,7 +117,7 @@ use crate::engine::block_on::block_on;
 #[derive(Debug)]
 pub struct Quorum<N> {
     nodes: Arc<[N]>,
-    timer: Arc<Timer>,
+    timer: Arc<RoundTimer>,
 }
 
 impl<N> Clone for Quorum<N> {

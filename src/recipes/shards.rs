@@ -31,7 +31,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::keys::{Pinned, RecipeKey, are_owned, holders_of, try_to_keep, try_with};
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::types::{SharedSort, SlabMap, Token};
 use crate::{
     AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, OwnerId, RenewError,
@@ -129,7 +129,7 @@ impl ShardPool {
     /// This includes a worker that has died, until its TTL has passed. The others are
     /// [`AcquireError::ValueTooLong`] and those of [`LockManager::try_acquire`].
     pub fn join(&self, worker: impl Into<OwnerId>, ttl: Duration) -> Result<Member, AcquireError> {
-        blocking(self.join_with(worker.into(), ttl, Wait::Block))
+        blocking(self.join_with(worker.into(), ttl, WaitForAnswer::Block))
     }
 
     /// Like [`join`](Self::join), for a task.
@@ -142,14 +142,15 @@ impl ShardPool {
         worker: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Member, AcquireError> {
-        self.join_with(worker.into(), ttl, Wait::Yield).await
+        self.join_with(worker.into(), ttl, WaitForAnswer::Yield)
+            .await
     }
 
     async fn join_with(
         &self,
         worker: OwnerId,
         ttl: Duration,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<Member, AcquireError> {
         let session = self.locks.session(worker, ttl)?.into_owned();
         // The session holds these leases, and releases them if a later step fails.
@@ -213,7 +214,7 @@ impl ShardPool {
     /// Slots come in blocks. A member with a slot beyond the first block holds a shared lease on
     /// each further block up to its own, which marks that block as in use. So all slots are found,
     /// even if members that left have freed some in between.
-    async fn slots(&self, wait: Wait) -> Result<Vec<Slot>, AcquireError> {
+    async fn slots(&self, wait: WaitForAnswer) -> Result<Vec<Slot>, AcquireError> {
         let mut slots = vec![];
         for block in 0.. {
             let numbers = block * BLOCK..(block + 1) * BLOCK;
@@ -325,7 +326,7 @@ impl ShardPool {
     /// [`Unanswered`](AcquireError::Unanswered), [`NotServed`](AcquireError::NotServed) or
     /// [`AuthorityLost`](AcquireError::AuthorityLost), as for [`LockManager::holder`].
     pub fn members(&self) -> Result<Vec<OwnerId>, AcquireError> {
-        let slots = blocking(self.slots(Wait::Block))?;
+        let slots = blocking(self.slots(WaitForAnswer::Block))?;
         Ok(slots.iter().map(|slot| slot.worker).collect())
     }
 
@@ -335,7 +336,7 @@ impl ShardPool {
     ///
     /// Those of that method.
     pub async fn members_async(&self) -> Result<Vec<OwnerId>, AcquireError> {
-        let slots = self.slots(Wait::Yield).await?;
+        let slots = self.slots(WaitForAnswer::Yield).await?;
         Ok(slots.iter().map(|slot| slot.worker).collect())
     }
 
@@ -348,7 +349,7 @@ impl ShardPool {
     ///
     /// Those of `members`.
     pub fn members_with_values(&self) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
-        let slots = blocking(self.slots(Wait::Block))?;
+        let slots = blocking(self.slots(WaitForAnswer::Block))?;
         Ok(slots.into_iter().map(Slot::with_value).collect())
     }
 
@@ -360,7 +361,7 @@ impl ShardPool {
     pub async fn members_with_values_async(
         &self,
     ) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
-        let slots = self.slots(Wait::Yield).await?;
+        let slots = self.slots(WaitForAnswer::Yield).await?;
         Ok(slots.into_iter().map(Slot::with_value).collect())
     }
 
@@ -500,7 +501,7 @@ impl Member {
     /// [`shards`](Self::shards), drop the member, and join again. The errors of
     /// [`LockManager::try_acquire`] are returned only if no shard was gained or lost.
     pub fn rebalance(&mut self) -> Result<Changes, AcquireError> {
-        blocking(self.rebalance_with(Wait::Block))
+        blocking(self.rebalance_with(WaitForAnswer::Block))
     }
 
     /// Like [`rebalance`](Self::rebalance), for a task.
@@ -514,10 +515,10 @@ impl Member {
     /// If it is dropped, the member may have gained or lost shards that no result names. Read
     /// [`shards`](Self::shards) then.
     pub async fn rebalance_async(&mut self) -> Result<Changes, AcquireError> {
-        self.rebalance_with(Wait::Yield).await
+        self.rebalance_with(WaitForAnswer::Yield).await
     }
 
-    async fn rebalance_with(&mut self, wait: Wait) -> Result<Changes, AcquireError> {
+    async fn rebalance_with(&mut self, wait: WaitForAnswer) -> Result<Changes, AcquireError> {
         let let_go = self.let_go_with(wait).await;
         // The membership outlasts a shard whose node is lost.
         let is_live = match &self.guard {
@@ -564,10 +565,10 @@ impl Member {
     /// that the worker has stopped using those shards.
     pub fn let_go(&mut self) {
         // Without an answer, the next call tries again.
-        let _ = blocking(self.let_go_with(Wait::Block));
+        let _ = blocking(self.let_go_with(WaitForAnswer::Block));
     }
 
-    async fn let_go_with(&mut self, wait: Wait) -> Result<(), AcquireError> {
+    async fn let_go_with(&mut self, wait: WaitForAnswer) -> Result<(), AcquireError> {
         let surplus = self.leases(|held| held.surplus);
         are_owned(&self.pool.locks, &surplus, true, wait).await?;
         self.held.retain(|_, held| !held.surplus);
@@ -604,7 +605,7 @@ impl Member {
     ///
     /// Those of that method.
     pub async fn leave_async(self) -> Result<(), SessionError> {
-        let was_live = self.is_live_with(Wait::Yield).await;
+        let was_live = self.is_live_with(WaitForAnswer::Yield).await;
         self.session.close_async().await?;
         was_live.then_some(()).ok_or(SessionError::Over)
     }
@@ -647,10 +648,10 @@ impl Member {
     /// Returns `true` if the membership is in force; see [`Lease::is_live`].
     #[must_use]
     pub fn is_live(&self) -> bool {
-        blocking(self.is_live_with(Wait::Block))
+        blocking(self.is_live_with(WaitForAnswer::Block))
     }
 
-    async fn is_live_with(&self, wait: Wait) -> bool {
+    async fn is_live_with(&self, wait: WaitForAnswer) -> bool {
         if let Some(guard) = &self.guard {
             return guard.is_live_with(wait).await;
         }
@@ -717,7 +718,7 @@ impl Member {
 
 impl Member {
     /// Returns the number of shards that the member should have.
-    async fn share(&self, wait: Wait) -> Result<usize, AcquireError> {
+    async fn share(&self, wait: WaitForAnswer) -> Result<usize, AcquireError> {
         let mut slots = self.pool.slots(wait).await?;
         slots.order_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         let rank = slots.iter().position(|slot| slot.join_order() == self.slot);
@@ -746,7 +747,7 @@ impl Member {
         &mut self,
         share: usize,
         gained: &mut Vec<(usize, FencingToken)>,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<(), AcquireError> {
         let worker = self.worker();
         let mut free = Vec::new();

@@ -153,8 +153,8 @@ SELECT 1 FROM fenced_values WHERE key = $1 AND fence = $2
 ///
 /// PostgreSQL moves a row to another partition by a `DELETE` and an `INSERT`. The function lets
 /// that `DELETE` pass: the `UPDATE` has noted the row in the setting `tenure.checked` just before.
-/// An earlier version of the function refuses it with `TN003`. Execute this statement again to
-/// replace it; the triggers can stay.
+///
+/// Execute this statement again to replace the function. The triggers can stay.
 pub const CREATE_CHECK: &str = "\
 CREATE OR REPLACE FUNCTION tenure_check_fence() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

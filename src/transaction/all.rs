@@ -14,10 +14,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::list::Lock;
+use super::list::LockOfList;
 use super::request::{LockRequest, Target};
 use super::savepoint::Permits;
-use super::state::State;
+use super::state::TransactionState;
 use super::{Savepoint, Transaction};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
@@ -26,7 +26,7 @@ use crate::error::AcquireError;
 use crate::manager::acquire_all::Names;
 use crate::manager::coordinated::{self, as_timeout};
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::queue::PlainRequest;
 use crate::sync::spare::{Spare, SpareList};
 use crate::table::Given;
@@ -34,10 +34,10 @@ use crate::types::{FencingToken, Key, Mode, ToKey, Token, sort_by_key};
 
 type Answer = Result<Vec<FencingToken>, AcquireError>;
 
-thread_local!(static SPARE: Spare<Wanted> = const { Spare::new() });
+thread_local!(static SPARE: Spare<WantedLock> = const { Spare::new() });
 
 #[derive(Clone, Copy)]
-struct Wanted {
+struct WantedLock {
     key: Key,
     mode: Mode,
     /// The index of its token in the answer.
@@ -45,14 +45,14 @@ struct Wanted {
 }
 
 /// The locks of a request.
-enum Locks {
+enum RequestedLocks {
     Local(LocalLocks),
     Coordinated(Box<Result<Vec<(coordination::CoordinatedTarget, Mode)>, AcquireError>>),
 }
 
 struct LocalLocks {
     /// Sorted by key. All entries of one key have the mode that covers them.
-    wanted: Vec<Wanted>,
+    wanted: Vec<WantedLock>,
     names: Names,
     /// The length of the transaction's list before the first step.
     first: usize,
@@ -64,7 +64,7 @@ impl LocalLocks {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn new<K: ToKey>(
         engine: &Engine,
-        state: &State,
+        state: &TransactionState,
         locks: impl Iterator<Item = (K, Mode)>,
     ) -> Self {
         let mut wanted = SPARE.take_list();
@@ -72,7 +72,7 @@ impl LocalLocks {
         let mut add = |named: &K, mode| {
             let key = Key::of_name(named, state.slot, &engine.seed);
             let position = wanted.len();
-            wanted.push(Wanted {
+            wanted.push(WantedLock {
                 key,
                 mode,
                 position,
@@ -102,7 +102,7 @@ impl LocalLocks {
 
     /// Steps 1 and 2. `None` if keys are left for step 3. With an answer, it frees its lists.
     #[inline(never)]
-    fn lock_now(&mut self, engine: &Engine, state: &mut State) -> Option<Answer> {
+    fn lock_now(&mut self, engine: &Engine, state: &mut TransactionState) -> Option<Answer> {
         let answer = match self.lock_without_wait(engine, state) {
             Ok(()) if self.locked < self.wanted.len() => return None,
             Ok(()) => {
@@ -124,7 +124,7 @@ impl LocalLocks {
     fn lock_without_wait(
         &mut self,
         engine: &Engine,
-        state: &mut State,
+        state: &mut TransactionState,
     ) -> Result<(), AcquireError> {
         if state.is_simple() {
             self.locked = state.lock_free(engine, &self.wanted);
@@ -135,7 +135,7 @@ impl LocalLocks {
             // Step 3 uses its turn.
             return Ok(());
         }
-        while let Some(&Wanted { key, mode, .. }) = self.wanted.get(self.locked)
+        while let Some(&WantedLock { key, mode, .. }) = self.wanted.get(self.locked)
             && let Some(answer) = LockRequest::new(engine, state, key, mode, None).answer_plain()
         {
             answer?;
@@ -157,7 +157,7 @@ impl LocalLocks {
 
 /// Gives all entries of a key the weakest mode that covers them.
 #[cold]
-fn join_modes(sorted: &mut [Wanted]) {
+fn join_modes(sorted: &mut [WantedLock]) {
     for same in sorted.chunk_by_mut(|one, other| one.key == other.key) {
         let others = same[1..].iter().map(|wanted| wanted.mode);
         let mode = others.fold(same[0].mode, Mode::join);
@@ -167,12 +167,12 @@ fn join_modes(sorted: &mut [Wanted]) {
     }
 }
 
-impl State {
+impl TransactionState {
     /// Step 1: returns the number of the new locks. The transaction is simple, and the caller
     /// checks it afterwards. If it had a lock on a free key, it has lost that, which the check
     /// detects.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn lock_free(&mut self, engine: &Engine, wanted: &[Wanted]) -> usize {
+    fn lock_free(&mut self, engine: &Engine, wanted: &[WantedLock]) -> usize {
         let before = self.locks.with_holes().len();
         let plain = PlainRequest {
             key: Key::from_raw(0),
@@ -187,14 +187,16 @@ impl State {
             &plain,
             keys,
             #[inline(always)]
-            |key, mode, acquired| self.push(Lock::new(key, mode, acquired), acquired.deadline),
+            |key, mode, acquired| {
+                self.push(LockOfList::new(key, mode, acquired), acquired.deadline);
+            },
         );
         self.locks.with_holes().len() - before
     }
 }
 
 /// Step 3. Its drop takes the new locks of all steps back, unless it has succeeded.
-struct Attempt<'t, 'm> {
+struct LockAllAttempt<'t, 'm> {
     transaction: &'t mut Transaction<'m>,
     locks: LocalLocks,
     before: Option<Savepoint>,
@@ -202,7 +204,7 @@ struct Attempt<'t, 'm> {
     savepoints: usize,
 }
 
-impl<'t, 'm> Attempt<'t, 'm> {
+impl<'t, 'm> LockAllAttempt<'t, 'm> {
     fn new(transaction: &'t mut Transaction<'m>, locks: LocalLocks) -> Self {
         Self {
             savepoints: transaction.state.rare().savepoints.len(),
@@ -212,7 +214,7 @@ impl<'t, 'm> Attempt<'t, 'm> {
         }
     }
 
-    async fn lock_rest(mut self, tries: Option<Wait>) -> Answer {
+    async fn lock_rest(mut self, tries: Option<WaitForAnswer>) -> Answer {
         let Transaction { engine, state } = &mut *self.transaction;
         let wanted = &self.locks.wanted;
         // The last slice has given up its earlier keys too, so its turn counts for each of them.
@@ -220,7 +222,7 @@ impl<'t, 'm> Attempt<'t, 'm> {
         let turn = given_up
             .filter(|last| tries.is_none() && wanted.iter().any(|wanted| wanted.key == last.key));
         let mut rest = &wanted[self.locks.locked..];
-        while let Some(&Wanted { key, mode, .. }) = rest.first() {
+        while let Some(&WantedLock { key, mode, .. }) = rest.first() {
             rest = &rest[rest.partition_point(|wanted| wanted.key == key)..];
             if let Some(turn) = turn {
                 state.set_given_up(key, turn.number);
@@ -230,7 +232,7 @@ impl<'t, 'm> Attempt<'t, 'm> {
             match (request.answer_plain(), tries) {
                 (Some(answer), _) => answer,
                 (None, None) => poll_fn(|context| request.poll(context)).await,
-                (None, Some(Wait::Yield)) => request.try_async().await,
+                (None, Some(WaitForAnswer::Yield)) => request.try_async().await,
                 (None, Some(_)) => request.answer_now_slow(),
             }?;
         }
@@ -238,12 +240,13 @@ impl<'t, 'm> Attempt<'t, 'm> {
         if turn.is_some() {
             state.rare().given_up = None;
         }
-        let token_of = |wanted: &Wanted| state.locks.token_of(wanted.key).expect("it is locked");
+        let token_of =
+            |wanted: &WantedLock| state.locks.token_of(wanted.key).expect("it is locked");
         Ok(self.locks.tokens(wanted.iter().map(token_of)))
     }
 }
 
-impl Drop for Attempt<'_, '_> {
+impl Drop for LockAllAttempt<'_, '_> {
     fn drop(&mut self) {
         if let Some(before) = self.before {
             self.transaction.roll_back(before, Permits::Return);
@@ -292,9 +295,9 @@ impl<'m> Transaction<'m> {
     ) -> LockAll<'_, 'm> {
         let locks = locks.into_iter();
         let wanted = if self.state.coordinated().is_some() {
-            Locks::Coordinated(Box::new(self.targets(locks)))
+            RequestedLocks::Coordinated(Box::new(self.targets(locks)))
         } else {
-            Locks::Local(LocalLocks::new(self.engine.get(), &self.state, locks))
+            RequestedLocks::Local(LocalLocks::new(self.engine.get(), &self.state, locks))
         };
         LockAll {
             engine: self.engine.clone(),
@@ -328,10 +331,17 @@ impl<'m> Transaction<'m> {
     /// Waits for the keys, unless it `tries`: then it waits only for other nodes, in that way.
     ///
     /// The future takes the locks of steps 1 and 2 back, so it must be polled before it is dropped.
-    async fn lock_rest(&mut self, locks: Locks, tries: Option<Wait>, patience: Patience) -> Answer {
+    async fn lock_rest(
+        &mut self,
+        locks: RequestedLocks,
+        tries: Option<WaitForAnswer>,
+        patience: Patience,
+    ) -> Answer {
         let targets = match locks {
-            Locks::Local(locks) => return Attempt::new(self, locks).lock_rest(tries).await,
-            Locks::Coordinated(targets) => *targets,
+            RequestedLocks::Local(locks) => {
+                return LockAllAttempt::new(self, locks).lock_rest(tries).await;
+            }
+            RequestedLocks::Coordinated(targets) => *targets,
         };
         let holder = self.state.coordinated().ok_or(AcquireError::Closed)?;
         let locking = holder.lock(targets?, patience);
@@ -354,7 +364,7 @@ impl<'m> Transaction<'m> {
 #[must_use = "locks do nothing until they are awaited or waited for"]
 pub struct LockAll<'t, 'm> {
     engine: EngineRef<'m>,
-    new: Option<(&'t mut Transaction<'m>, Locks)>,
+    new: Option<(&'t mut Transaction<'m>, RequestedLocks)>,
     waiting: Option<Pin<Box<dyn Future<Output = Answer> + Send + Sync + 't>>>,
 }
 
@@ -415,7 +425,7 @@ impl LockAll<'_, '_> {
     /// Steps 1 and 2. If there is no answer, the caller polls step 3 at once.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_now(&mut self) -> Option<Answer> {
-        let Some((transaction, Locks::Local(locks))) = &mut self.new else {
+        let Some((transaction, RequestedLocks::Local(locks))) = &mut self.new else {
             return None;
         };
         let answer = locks.lock_now(self.engine.get(), &mut transaction.state)?;
@@ -453,7 +463,7 @@ impl LockAll<'_, '_> {
     ///
     /// Those of that method. [`AcquireError::TimedOut`] if the request was polled before.
     pub fn try_now(self) -> Result<Vec<FencingToken>, AcquireError> {
-        blocking(self.try_with(Wait::Block))
+        blocking(self.try_with(WaitForAnswer::Block))
     }
 
     /// Like [`try_now`](Self::try_now), but awaits the answers of other nodes.
@@ -466,10 +476,10 @@ impl LockAll<'_, '_> {
     ///
     /// That of this type.
     pub async fn try_async(self) -> Result<Vec<FencingToken>, AcquireError> {
-        self.try_with(Wait::Yield).await
+        self.try_with(WaitForAnswer::Yield).await
     }
 
-    async fn try_with(mut self, wait: Wait) -> Answer {
+    async fn try_with(mut self, wait: WaitForAnswer) -> Answer {
         if let Some(answer) = self.lock_now() {
             return answer;
         }

@@ -1,28 +1,28 @@
-//! The methods of a transaction's [`State`] on a node: for journals, for the coordinator, and for
-//! locks that have left.
+//! The methods of a transaction's [`TransactionState`] on a node: for journals, for the
+//! coordinator, and for locks that have left.
 //!
 //! A lock that has left stays in the list, so each check fails with `Moved`. Only a thaw, a
 //! rollback or [`take_moved`](Transaction::take_moved) lets the transaction go on.
 
 use super::Transaction;
-use super::list::Lock;
-use super::state::State;
+use super::list::LockOfList;
+use super::state::TransactionState;
 use crate::engine::Engine;
 use crate::engine::seam::Commit;
 use crate::error::TransactionError;
-use crate::manager::remote::{self, Wait};
+use crate::manager::remote::{self, WaitForAnswer};
 use crate::manager::{coordinated, durable};
 use crate::queue::{Acquired, LockName, TransactionPhase};
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle};
 use crate::types::{HolderId, Key, Mode, Tick, Token};
 
-impl State {
+impl TransactionState {
     /// Prepares the transaction, and waits until the journals have committed that.
     pub(super) async fn prepare_on_node(
         &mut self,
         engine: &Engine,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<(), TransactionError> {
         // So that the prepared state moves with the locks.
         self.share(engine);
@@ -65,10 +65,10 @@ impl State {
     pub(super) fn end_coordinated(
         &mut self,
         engine: &Engine,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<(), TransactionError> {
         match (self.rare.take().and_then(|rare| rare.coordinated), wait) {
-            (Some(holder), Wait::Skip) => holder.abandon(),
+            (Some(holder), WaitForAnswer::Skip) => holder.abandon(),
             (Some(holder), _) => {
                 remote::blocking(coordinated::answer(engine, wait, holder.commit()))?;
             }
@@ -78,13 +78,13 @@ impl State {
     }
 
     /// A lock that another state has taken. It is released by its token.
-    pub(super) fn adopted(key: Key, token: Token, mode: Mode) -> Lock {
+    pub(super) fn adopted(key: Key, token: Token, mode: Mode) -> LockOfList {
         let acquired = Acquired {
             handle: Handle::queued(mode.code(), FIRST_HOLD),
             token,
             deadline: Tick::ZERO,
         };
-        Lock::new(key, mode, &acquired)
+        LockOfList::new(key, mode, &acquired)
     }
 
     /// Leaves the locks to records, and returns their id.
@@ -120,7 +120,7 @@ impl State {
         self.core = None;
         self.locks.truncate(0);
         // It has nothing to release.
-        let _ = self.end(engine, Wait::Skip);
+        let _ = self.end(engine, WaitForAnswer::Skip);
         id
     }
 }

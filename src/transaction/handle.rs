@@ -7,7 +7,7 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::RemoteTransaction;
 use crate::error::TransactionError;
 use crate::manager::coordinated;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::{HolderId, OwnerId, Timestamp};
@@ -58,8 +58,8 @@ impl Transaction<'_> {
     pub fn handle(&mut self) -> TransactionHandle {
         let engine = self.engine.get();
         let target = match self.state.coordinated() {
-            Some(holder) => Target::Coordinated(Arc::clone(holder)),
-            None => Target::Local(self.state.share(engine)),
+            Some(holder) => HandleTarget::Coordinated(Arc::clone(holder)),
+            None => HandleTarget::Local(self.state.share(engine)),
         };
         TransactionHandle {
             target,
@@ -75,11 +75,11 @@ impl Transaction<'_> {
 #[derive(Clone)]
 pub struct TransactionHandle {
     engine: Arc<Engine>,
-    target: Target,
+    target: HandleTarget,
 }
 
 #[derive(Clone)]
-enum Target {
+enum HandleTarget {
     Local(Arc<TransactionCore>),
     Coordinated(Arc<dyn RemoteTransaction>),
 }
@@ -89,8 +89,8 @@ impl TransactionHandle {
     #[must_use]
     pub fn id(&self) -> HolderId {
         match &self.target {
-            Target::Local(core) => core.id_in(&core.state.lock()),
-            Target::Coordinated(holder) => holder.id(),
+            HandleTarget::Local(core) => core.id_in(&core.state.lock()),
+            HandleTarget::Coordinated(holder) => holder.id(),
         }
     }
 
@@ -98,8 +98,8 @@ impl TransactionHandle {
     #[must_use]
     pub fn owner(&self) -> OwnerId {
         match &self.target {
-            Target::Local(core) => core.owner,
-            Target::Coordinated(holder) => holder.owner(),
+            HandleTarget::Local(core) => core.owner,
+            HandleTarget::Coordinated(holder) => holder.owner(),
         }
     }
 
@@ -110,7 +110,7 @@ impl TransactionHandle {
     /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or
     /// dropped.
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
-        blocking(self.keep_alive_with(Wait::Block))
+        blocking(self.keep_alive_with(WaitForAnswer::Block))
     }
 
     /// Like [`keep_alive`](Self::keep_alive), but awaits the answer on a
@@ -124,14 +124,17 @@ impl TransactionHandle {
     ///
     /// May be dropped at any time. A call that was polled continues.
     pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
-        self.keep_alive_with(Wait::Yield).await
+        self.keep_alive_with(WaitForAnswer::Yield).await
     }
 
-    async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
+    async fn keep_alive_with(
+        &self,
+        wait: WaitForAnswer,
+    ) -> Result<Option<Timestamp>, TransactionError> {
         let engine = &*self.engine;
         let core = match &self.target {
-            Target::Local(core) => core,
-            Target::Coordinated(holder) => {
+            HandleTarget::Local(core) => core,
+            HandleTarget::Coordinated(holder) => {
                 return coordinated::answer(engine, wait, holder.keep_alive()).await;
             }
         };
@@ -147,8 +150,8 @@ impl TransactionHandle {
     pub fn abort(&self) -> bool {
         match &self.target {
             _ if self.engine.is_closed() => false,
-            Target::Local(core) => self.engine.transactions().abort(core, None),
-            Target::Coordinated(holder) => holder.abort(),
+            HandleTarget::Local(core) => self.engine.transactions().abort(core, None),
+            HandleTarget::Coordinated(holder) => holder.abort(),
         }
     }
 }

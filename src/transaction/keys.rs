@@ -11,7 +11,7 @@ use super::Transaction;
 use super::request::LockRequest;
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::coordinated;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
 impl Transaction<'_> {
@@ -97,7 +97,7 @@ impl<'m> Transaction<'m> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn unlock(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
-        blocking(self.unlock_with(self.key_of(&key), Wait::Block))
+        blocking(self.unlock_with(self.key_of(&key), WaitForAnswer::Block))
     }
 
     /// Like [`unlock`](Self::unlock), but awaits the answer on a
@@ -111,10 +111,15 @@ impl<'m> Transaction<'m> {
     ///
     /// A call that was polled continues, and the transaction no longer has that lock.
     pub async fn unlock_async(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
-        self.unlock_with(self.key_of(&key), Wait::Yield).await
+        self.unlock_with(self.key_of(&key), WaitForAnswer::Yield)
+            .await
     }
 
-    async fn unlock_with(&mut self, key: Key, wait: Wait) -> Result<bool, TransactionError> {
+    async fn unlock_with(
+        &mut self,
+        key: Key,
+        wait: WaitForAnswer,
+    ) -> Result<bool, TransactionError> {
         if let Some(holder) = self.state.coordinated() {
             return coordinated::answer(self.engine.get(), wait, holder.unlock(key)).await;
         }

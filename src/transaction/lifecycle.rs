@@ -6,7 +6,7 @@ use super::handler::earlier;
 use super::{Transaction, spare};
 use crate::error::TransactionError;
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::manager::{LockManager, coordinated};
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
@@ -78,7 +78,7 @@ impl Transaction<'_> {
     /// [`TransactionError::Closed`] if every handle of the manager was dropped.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn commit(mut self) -> Result<(), TransactionError> {
-        self.state.end(self.engine.get(), Wait::Block)
+        self.state.end(self.engine.get(), WaitForAnswer::Block)
     }
 
     /// Like [`commit`](Self::commit), but awaits the answer on a
@@ -94,9 +94,9 @@ impl Transaction<'_> {
     pub async fn commit_async(mut self) -> Result<(), TransactionError> {
         let engine = self.engine.get();
         if let Some(holder) = self.state.coordinated() {
-            return coordinated::answer(engine, Wait::Yield, holder.commit()).await;
+            return coordinated::answer(engine, WaitForAnswer::Yield, holder.commit()).await;
         }
-        self.state.end(engine, Wait::Skip)
+        self.state.end(engine, WaitForAnswer::Skip)
     }
 
     /// Checks that all locks are in force, and ends the time in which the transaction takes locks.
@@ -114,7 +114,7 @@ impl Transaction<'_> {
     /// for a journal fails, or a shard leaves during the call, the transaction takes no further
     /// lock: call this again, or [`restart`](Self::restart).
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
-        blocking(self.prepare_with(Wait::Block))
+        blocking(self.prepare_with(WaitForAnswer::Block))
     }
 
     /// Like [`prepare`](Self::prepare), but awaits the answer on a
@@ -128,10 +128,10 @@ impl Transaction<'_> {
     ///
     /// May be dropped at any time. That is like an error: call it again.
     pub async fn prepare_async(&mut self) -> Result<(), TransactionError> {
-        self.prepare_with(Wait::Yield).await
+        self.prepare_with(WaitForAnswer::Yield).await
     }
 
-    async fn prepare_with(&mut self, wait: Wait) -> Result<(), TransactionError> {
+    async fn prepare_with(&mut self, wait: WaitForAnswer) -> Result<(), TransactionError> {
         if let Some(holder) = self.state.coordinated() {
             return coordinated::answer(self.engine.get(), wait, holder.prepare()).await;
         }
@@ -244,7 +244,7 @@ impl Transaction<'_> {
     /// prolonged or confirmed at the moment. The other errors are those of
     /// [`commit`](Self::commit).
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
-        blocking(self.keep_alive_with(Wait::Block))
+        blocking(self.keep_alive_with(WaitForAnswer::Block))
     }
 
     /// Like [`keep_alive`](Self::keep_alive), but awaits the answer on a
@@ -258,10 +258,13 @@ impl Transaction<'_> {
     ///
     /// May be dropped at any time. A call that was polled continues.
     pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
-        self.keep_alive_with(Wait::Yield).await
+        self.keep_alive_with(WaitForAnswer::Yield).await
     }
 
-    async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
+    async fn keep_alive_with(
+        &self,
+        wait: WaitForAnswer,
+    ) -> Result<Option<Timestamp>, TransactionError> {
         let engine = self.engine.get();
         let state = &self.state;
         if let Some(holder) = self.state.coordinated() {
@@ -283,7 +286,7 @@ impl Transaction<'_> {
     /// [coordinating](crate::node::NodeBuilder::coordinating) node, a heartbeat makes the locks
     /// durable too.
     ///
-    /// Under an authority lease (a *term*) it is never beyond the end of the term. If a lock is no
+    /// A term bounds it as it does [that of a lease](crate::Lease::deadline). If a lock is no
     /// longer there, that time is not in the future.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {

@@ -17,11 +17,11 @@ const FIRST: usize = 16;
 /// Another transaction has taken the lock.
 const RESUMED: u32 = 1 << 31;
 // As documented.
-const _: () = assert!(size_of::<Lock>() == 48);
+const _: () = assert!(size_of::<LockOfList>() == 48);
 
 /// One key, position or range.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lock {
+pub(super) struct LockOfList {
     pub(super) key: Key,
     /// 0 if the lock was released early, and left a hole.
     pub(super) token: Token,
@@ -34,7 +34,7 @@ pub(super) struct Lock {
     ranges: u32,
 }
 
-impl Lock {
+impl LockOfList {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(key: Key, mode: Mode, acquired: &Acquired) -> Self {
         Self {
@@ -97,7 +97,7 @@ impl KeyFilter {
 /// A lock keeps its index in the list until the list is compacted.
 #[derive(Debug, Default)]
 pub(super) struct LockList {
-    locks: Vec<Lock>,
+    locks: Vec<LockOfList>,
     /// `seen` and `by_key` cover the locks before this index. A lock on a free key needs neither,
     /// and does not update them.
     known: usize,
@@ -117,12 +117,12 @@ impl LockList {
 
     /// The locks and the holes between them, at their indexes.
     #[inline]
-    pub(super) fn with_holes(&self) -> &[Lock] {
+    pub(super) fn with_holes(&self) -> &[LockOfList] {
         &self.locks
     }
 
     /// The locks from that index on.
-    pub(super) fn from(&self, first: usize) -> impl Iterator<Item = &Lock> {
+    pub(super) fn from(&self, first: usize) -> impl Iterator<Item = &LockOfList> {
         self.locks[first..]
             .iter()
             .filter(|lock| lock.token != Token::NONE)
@@ -130,11 +130,11 @@ impl LockList {
 
     /// The keys and tokens of all locks.
     pub(super) fn names(&self) -> impl Iterator<Item = (Key, Token)> {
-        self.from(0).map(Lock::name)
+        self.from(0).map(LockOfList::name)
     }
 
     /// For changes of anything but the key.
-    pub(super) fn at(&mut self, index: usize) -> &mut Lock {
+    pub(super) fn at(&mut self, index: usize) -> &mut LockOfList {
         &mut self.locks[index]
     }
 
@@ -165,7 +165,7 @@ impl LockList {
 
     /// Adds a lock. Its key is new, or the earlier lock on it is lost.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn push(&mut self, lock: Lock) {
+    pub(super) fn push(&mut self, lock: LockOfList) {
         debug_assert!(lock.token != Token::NONE, "only a hole has no token");
         if self.locks.len() == self.locks.capacity() {
             self.grow();

@@ -18,14 +18,14 @@ use std::mem::ManuallyDrop;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::list::Lock;
-use super::state::State;
+use super::list::LockOfList;
+use super::state::TransactionState;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::Patience;
 use crate::engine::{Engine, SpaceCore, SpaceRequest};
 use crate::error::AcquireError;
-use crate::manager::coordinated::{Pending, as_timeout};
-use crate::manager::remote::Wait;
+use crate::manager::coordinated::{CoordinatedRequest, as_timeout};
+use crate::manager::remote::WaitForAnswer;
 use crate::queue::{
     AcquireRequest, Acquired, AskingTransaction, EnterResult, LockName, PlainRequest, RangeAsk,
     RangeOrder, WaitPolicy, Waiter,
@@ -48,7 +48,7 @@ const LONGEST_BUFFERED: usize = 1024;
 pub(super) enum Target {
     /// The name of the key, for a manager that keeps names.
     Named(Pin),
-    /// A name that is not pinned yet: its bytes are in [`State::name`].
+    /// A name that is not pinned yet: its bytes are in [`TransactionState::name`].
     Buffered,
     InSpace(Box<InSpace>),
 }
@@ -117,25 +117,25 @@ pub(crate) fn enter_request(
 }
 
 #[derive(Debug)]
-enum Stage {
+enum LockRequestStage {
     New,
     Waiting(Arc<Waiter>),
-    Coordinated(Pending<FencingToken>),
+    Coordinated(CoordinatedRequest<FencingToken>),
     Done,
 }
 
 /// See the head of this file. Dropping it gives up the wait.
 pub(super) struct LockRequest<'t> {
     pub(super) engine: &'t Engine,
-    state: &'t mut State,
+    state: &'t mut TransactionState,
     key: Key,
     mode: Mode,
     // Most requests have nothing to drop in these two, and so make no call for it.
     target: ManuallyDrop<Option<Target>>,
-    stage: ManuallyDrop<Stage>,
+    stage: ManuallyDrop<LockRequestStage>,
 }
 
-impl State {
+impl TransactionState {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn plain(&self, key: Key) -> PlainRequest {
         PlainRequest {
@@ -189,7 +189,7 @@ impl State {
         Some(self.take_short(engine, key, mode, &acquired))
     }
 
-    /// Takes an exclusive lock on a free key, whose name is in [`State::name`].
+    /// Takes an exclusive lock on a free key, whose name is in [`TransactionState::name`].
     #[inline(never)]
     fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<BoxedAnswer> {
         if !self.is_simple() || key.space_of_lock().is_some() {
@@ -209,7 +209,7 @@ impl State {
         acquired: &Acquired,
     ) -> BoxedAnswer {
         debug_assert!(self.is_simple(), "the lock needs nothing but the check");
-        let lock = Lock::new(key, mode, acquired);
+        let lock = LockOfList::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
             self.settle_short(engine)?;
@@ -251,8 +251,11 @@ impl State {
             .queues()
             .grant_plain(&self.plain(key), mode, given)
             .ok()?;
-        if self.push_and_check(engine, Lock::new(key, mode, &acquired), acquired.deadline)
-            && self.is_simple()
+        if self.push_and_check(
+            engine,
+            LockOfList::new(key, mode, &acquired),
+            acquired.deadline,
+        ) && self.is_simple()
         {
             return Some(Ok(FencingToken::granted(acquired.token)));
         }
@@ -261,7 +264,7 @@ impl State {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> Answer {
+    fn take_new(&mut self, engine: &Engine, lock: LockOfList, deadline: Tick) -> Answer {
         if !(self.push_and_check(engine, lock, deadline) && self.is_simple()) {
             self.add_slow(engine)?;
         }
@@ -273,7 +276,7 @@ impl<'t> LockRequest<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(
         engine: &'t Engine,
-        state: &'t mut State,
+        state: &'t mut TransactionState,
         key: Key,
         mode: Mode,
         target: Option<Target>,
@@ -284,7 +287,7 @@ impl<'t> LockRequest<'t> {
             key,
             mode,
             target: ManuallyDrop::new(target),
-            stage: ManuallyDrop::new(Stage::New),
+            stage: ManuallyDrop::new(LockRequestStage::New),
         }
     }
 
@@ -292,13 +295,15 @@ impl<'t> LockRequest<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn answer_fast(&mut self) -> Option<BoxedAnswer> {
         let answer = match (&*self.stage, &*self.target, self.mode) {
-            (Stage::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
-            (Stage::New, Some(Target::Buffered), Mode::Exclusive) => {
+            (LockRequestStage::New, None, mode) => {
+                self.state.lock_fast(self.engine, self.key, mode)?
+            }
+            (LockRequestStage::New, Some(Target::Buffered), Mode::Exclusive) => {
                 self.state.lock_buffered(self.engine, self.key)?
             }
             _ => return None,
         };
-        self.stage = ManuallyDrop::new(Stage::Done);
+        self.stage = ManuallyDrop::new(LockRequestStage::Done);
         self.target = ManuallyDrop::new(None);
         Some(answer)
     }
@@ -316,7 +321,7 @@ impl<'t> LockRequest<'t> {
         }
         slow(&mut LockRequest {
             target: ManuallyDrop::new(this.target.take()),
-            stage: std::mem::replace(&mut this.stage, ManuallyDrop::new(Stage::Done)),
+            stage: std::mem::replace(&mut this.stage, ManuallyDrop::new(LockRequestStage::Done)),
             engine,
             state: this.state,
             key,
@@ -335,7 +340,7 @@ impl<'t> LockRequest<'t> {
     }
 
     pub(super) fn is_new(&self) -> bool {
-        matches!(*self.stage, Stage::New)
+        matches!(*self.stage, LockRequestStage::New)
     }
 
     #[inline(never)]
@@ -365,7 +370,7 @@ impl<'t> LockRequest<'t> {
         if self.state.coordinated().is_some() {
             return self
                 .coordinate(Patience::None)
-                .answer(self.engine, Wait::Yield)
+                .answer(self.engine, WaitForAnswer::Yield)
                 .await;
         }
         self.try_here()
@@ -410,7 +415,7 @@ impl<'t> LockRequest<'t> {
 
     /// Blocks, and keeps the request at the timeout.
     pub(super) fn wait_for(&mut self, timeout: Duration) -> Answer {
-        if let Stage::Done = *self.stage {
+        if let LockRequestStage::Done = *self.stage {
             return Err(AcquireError::TimedOut);
         }
         (self.answer_plain()).unwrap_or_else(|| self.block_in_queue(Some(timeout)))
@@ -419,7 +424,7 @@ impl<'t> LockRequest<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn block_in_queue(&mut self, timeout: Option<Duration>) -> Answer {
         if timeout.is_some() && self.state.coordinated().is_some() && self.is_new() {
-            *self.stage = Stage::Coordinated(self.coordinate(Patience::Endless));
+            *self.stage = LockRequestStage::Coordinated(self.coordinate(Patience::Endless));
         }
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
@@ -435,14 +440,15 @@ impl<'t> LockRequest<'t> {
     /// The answer, if the lock needs no wait and no request.
     #[inline(never)]
     pub(super) fn answer_plain(&mut self) -> Option<Answer> {
-        let (Stage::New, None | Some(Target::Buffered)) = (&*self.stage, &*self.target) else {
+        let (LockRequestStage::New, None | Some(Target::Buffered)) = (&*self.stage, &*self.target)
+        else {
             return None;
         };
         let is_buffered = self.target.is_some();
         let answer = self
             .state
             .lock_plain(self.engine, self.key, self.mode, is_buffered)?;
-        self.stage = ManuallyDrop::new(Stage::Done);
+        self.stage = ManuallyDrop::new(LockRequestStage::Done);
         self.target = ManuallyDrop::new(None);
         Some(answer)
     }
@@ -453,22 +459,22 @@ impl<'t> LockRequest<'t> {
             return self.poll_coordinated(context);
         }
         loop {
-            if let Stage::New = *self.stage {
-                *self.stage = Stage::Done;
+            if let LockRequestStage::New = *self.stage {
+                *self.stage = LockRequestStage::Done;
                 if let Some(answer) = self.begin(true).transpose() {
                     return Poll::Ready(answer);
                 }
             }
-            let Stage::Waiting(waiter) = &*self.stage else {
+            let LockRequestStage::Waiting(waiter) = &*self.stage else {
                 return Poll::Pending;
             };
             let answer = std::task::ready!(waiter.poll(context));
             let is_upgrade = waiter.request.upgrade.is_some();
-            *self.stage = Stage::Done;
+            *self.stage = LockRequestStage::Done;
             match answer {
                 // Nothing was done under it, and the transaction has nothing else to lose.
                 Ok(late) if self.state.locks.len() == 0 && self.has_expired(&late) => {
-                    *self.stage = Stage::New;
+                    *self.stage = LockRequestStage::New;
                 }
                 Ok(acquired) => return Poll::Ready(self.take(&acquired)),
                 Err(error) => {
@@ -532,7 +538,7 @@ impl<'t> LockRequest<'t> {
         match entered {
             Ok(EnterResult::Granted(acquired)) => self.take(&acquired).map(Some),
             Ok(EnterResult::Waiting(waiter)) => {
-                *self.stage = Stage::Waiting(waiter);
+                *self.stage = LockRequestStage::Waiting(waiter);
                 Ok(None)
             }
             Err(error) => {
@@ -582,7 +588,7 @@ impl<'t> LockRequest<'t> {
     }
 
     /// Whether that lock of the transaction is the answer already.
-    fn is_met_by(&self, lock: &Lock) -> bool {
+    fn is_met_by(&self, lock: &LockOfList) -> bool {
         // The token has to be above those of the transaction's other locks there, or a resource
         // would reject it.
         let is_newest = match &*self.target {
@@ -653,7 +659,7 @@ impl<'t> LockRequest<'t> {
             Some(Target::InSpace(place)) => Some(&**place),
             _ => None,
         };
-        let own = self.state.locks.with_holes().iter().map(Lock::name);
+        let own = self.state.locks.with_holes().iter().map(LockOfList::name);
         enter_request(self.engine, request, place, Some(&own), may_wait)
     }
 
@@ -667,7 +673,7 @@ impl<'t> LockRequest<'t> {
         let engine = self.engine;
         let ranges = self.ranges();
         let Some(index) = self.state.locks.index_of(self.key) else {
-            let mut lock = Lock::new(self.key, self.mode, acquired);
+            let mut lock = LockOfList::new(self.key, self.mode, acquired);
             lock.set_ranges(ranges);
             return self.state.take_new(engine, lock, acquired.deadline);
         };
@@ -682,7 +688,10 @@ impl<'t> LockRequest<'t> {
             .field("key", &self.key)
             .field("mode", &self.mode)
             .field("owner", &self.state.owner.0)
-            .field("waiting", &matches!(*self.stage, Stage::Waiting(_)))
+            .field(
+                "waiting",
+                &matches!(*self.stage, LockRequestStage::Waiting(_)),
+            )
             .finish_non_exhaustive()
     }
 
@@ -697,9 +706,11 @@ impl<'t> LockRequest<'t> {
     #[cold]
     fn give_up(&mut self) {
         let engine = self.engine;
-        let waiter = match std::mem::replace(&mut *self.stage, Stage::Done) {
-            Stage::Waiting(waiter) => waiter,
-            Stage::New | Stage::Coordinated(_) | Stage::Done => return,
+        let waiter = match std::mem::replace(&mut *self.stage, LockRequestStage::Done) {
+            LockRequestStage::Waiting(waiter) => waiter,
+            LockRequestStage::New | LockRequestStage::Coordinated(_) | LockRequestStage::Done => {
+                return;
+            }
         };
         self.state.set_given_up(self.key, waiter.number());
         if engine.is_closed() {
@@ -725,7 +736,7 @@ impl Drop for LockRequest<'_> {
     fn drop(&mut self) {
         if !matches!(
             (&*self.stage, &*self.target),
-            (Stage::New | Stage::Done, None)
+            (LockRequestStage::New | LockRequestStage::Done, None)
         ) {
             self.clear();
         }

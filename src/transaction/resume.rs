@@ -2,8 +2,8 @@
 
 use super::Transaction;
 use super::handler::Location;
-use super::list::Lock;
-use super::state::State;
+use super::list::LockOfList;
+use super::state::TransactionState;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::{TransactionCore, TransactionPhase};
@@ -119,7 +119,7 @@ impl Transaction<'_> {
     }
 }
 
-impl State {
+impl TransactionState {
     /// The shared part, if it has resumed locks.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn resumer(&self) -> Option<&TransactionCore> {
@@ -140,7 +140,7 @@ impl State {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn is_taken_over(&self, lock: &Lock) -> bool {
+    pub(super) fn is_taken_over(&self, lock: &LockOfList) -> bool {
         lock.is_resumed()
             && self
                 .resumer()
@@ -168,7 +168,7 @@ impl State {
         let core = Arc::clone(self.core(engine));
         self.rare().has_resumed = true;
         core.state.lock().has_resumed = true;
-        let mut new = Vec::<Lock>::new();
+        let mut new = Vec::<LockOfList>::new();
         let mut parts = vec![];
         for &(key, token) in names {
             let seen = transactions.find_own(key, token.to_token(), self.owner);
@@ -197,7 +197,8 @@ impl State {
             new.push(lock);
         }
         self.check(engine)?;
-        let renewed = transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
+        let renewed =
+            transactions.renew_all(new.iter().map(LockOfList::name), self.ttl, |_, _| true);
         let first = renewed?.unwrap_or(Tick::ZERO);
         let mut is_renewed_longer = false;
         for (part, _) in &parts {

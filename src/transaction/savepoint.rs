@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::list::Lock;
+use super::list::LockOfList;
 use super::{SavepointState, Transaction};
 use crate::types::Mode;
 
@@ -90,7 +90,7 @@ impl Transaction<'_> {
             return;
         }
         let strengthened = rare.strengthened.split_off(point.strengthened);
-        let resumed: Vec<Lock> = state
+        let resumed: Vec<LockOfList> = state
             .locks
             .from(point.locks)
             .filter(|lock| lock.is_resumed())

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use scopeguard::ScopeGuard;
 
-use super::state::State;
+use super::state::TransactionState;
 use crate::engine::Engine;
 use crate::types::OwnerId;
 
 thread_local! {
-    static SPARE: Cell<Option<Box<State>>> = const { Cell::new(None) };
+    static SPARE: Cell<Option<Box<TransactionState>>> = const { Cell::new(None) };
 }
 
 /// A state whose memory goes to the thread that drops it, unless a panic has cut its end short.
-pub(super) type Recycled = ScopeGuard<Box<State>, fn(Box<State>)>;
+pub(super) type Recycled = ScopeGuard<Box<TransactionState>, fn(Box<TransactionState>)>;
 
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn begin(engine: &Engine, owner: OwnerId, ttl: Duration) -> Recycled {
@@ -26,7 +26,7 @@ pub(super) fn begin(engine: &Engine, owner: OwnerId, ttl: Duration) -> Recycled 
 }
 
 #[inline]
-fn keep(state: Box<State>) {
+fn keep(state: Box<TransactionState>) {
     if state.has_ended() && state.locks.is_small() {
         // A thread that is ending frees it.
         let _ = SPARE.try_with(|spare| spare.set(Some(state)));

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use super::SavepointState;
 use super::handler::{lost, moved};
-use super::list::{FEW, Lock, LockList};
+use super::list::{FEW, LockList, LockOfList};
 use crate::engine::seam::coordination::RemoteTransaction;
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::queue::{Acquired, Age, LockName, Releasing, TransactionCore, TransactionPhase};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode, OwnerId, Tick, Timestamp, Token};
@@ -31,7 +31,7 @@ const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct TransactionState {
     pub(super) owner: OwnerId,
     pub(super) ttl: Duration,
     pub(super) locks: LockList,
@@ -82,7 +82,7 @@ pub(super) struct Rare {
 }
 
 impl Rare {
-    /// Not inlined: each call of [`State::rare`] would have a copy.
+    /// Not inlined: each call of [`TransactionState::rare`] would have a copy.
     #[inline(never)]
     fn boxed() -> Box<Self> {
         Box::default()
@@ -97,7 +97,7 @@ pub(super) struct GivenUp {
     pub(super) number: u64,
 }
 
-impl State {
+impl TransactionState {
     /// Begins a transaction in a state that is new, or whose transaction has ended.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn begin(&mut self, engine: &Engine, owner: OwnerId, ttl: Duration) {
@@ -237,7 +237,7 @@ impl State {
         }
         drop(state);
         before_note();
-        let new = self.locks.from(self.published).map(Lock::name);
+        let new = self.locks.from(self.published).map(LockOfList::name);
         engine.transactions().note(&core, new);
         self.published = self.locks.with_holes().len();
         Ok(())
@@ -355,13 +355,18 @@ impl State {
     /// Adds a lock that was just granted. If this returns false, or the transaction is not simple,
     /// [`add_slow`](Self::add_slow) has to follow.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> bool {
+    pub(super) fn push_and_check(
+        &mut self,
+        engine: &Engine,
+        lock: LockOfList,
+        deadline: Tick,
+    ) -> bool {
         self.push(lock, deadline);
         self.is_valid(engine)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn push(&mut self, lock: Lock, deadline: Tick) {
+    pub(super) fn push(&mut self, lock: LockOfList, deadline: Tick) {
         debug_assert!(self.coordinated().is_none(), "a coordinator has all locks");
         self.locks.push(lock);
         self.valid_until = self.valid_until.min(deadline);
@@ -389,7 +394,7 @@ impl State {
     ) -> Result<(), TransactionError> {
         let old = *self.locks.at(index);
         debug_assert!(old.token != Token::NONE, "a hole is not upgraded");
-        *self.locks.at(index) = Lock::new(old.key, old.mode().join(mode), acquired);
+        *self.locks.at(index) = LockOfList::new(old.key, old.mode().join(mode), acquired);
         self.locks.at(index).set_resumed(old.is_resumed());
         if let Some(rare) = &mut self.rare
             && !rare.savepoints.is_empty()
@@ -458,7 +463,7 @@ impl State {
     fn release(
         &self,
         engine: &Engine,
-        lock: &Lock,
+        lock: &LockOfList,
         now: &mut Timestamp,
     ) -> Result<(), TransactionError> {
         if self.is_taken_over(lock) {
@@ -556,7 +561,7 @@ impl State {
                 for lock in self.locks.from(0) {
                     state.publish(lock.name());
                 }
-                state.has_permit |= self.locks.from(0).any(Lock::is_permit);
+                state.has_permit |= self.locks.from(0).any(LockOfList::is_permit);
                 self.published = self.locks.with_holes().len();
             }
         }
@@ -589,7 +594,7 @@ impl State {
         &mut self,
         engine: &Engine,
         first: usize,
-        kept: &[Lock],
+        kept: &[LockOfList],
     ) -> Result<(), TransactionError> {
         for lock in kept {
             if let Some(index) = self.locks.index_of(lock.key) {
@@ -676,9 +681,13 @@ impl State {
     /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The
     /// caller blocks for a coordinator, or skips that wait.
     #[inline]
-    pub(super) fn end(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
+    pub(super) fn end(
+        &mut self,
+        engine: &Engine,
+        wait: WaitForAnswer,
+    ) -> Result<(), TransactionError> {
         debug_assert!(
-            !matches!(wait, Wait::Yield),
+            !matches!(wait, WaitForAnswer::Yield),
             "a task awaits its coordinator"
         );
         if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
@@ -698,7 +707,7 @@ impl State {
         &mut self,
         engine: &Engine,
         first: usize,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<(), TransactionError> {
         if self.coordinated().is_some() {
             return self.end_coordinated(engine, wait);

@@ -42,7 +42,7 @@ impl<K, V> SlabMap<K, V> {
     }
 
     pub(crate) fn iter(&self) -> Iter<'_, K, V> {
-        Entries {
+        SlabEntries {
             places: self.places.iter(),
             values: &self.values,
         }
@@ -114,8 +114,8 @@ impl<K: Ord, V> SlabMap<K, V> {
     pub(crate) fn range(
         &self,
         keys: impl RangeBounds<K>,
-    ) -> Entries<'_, btree_map::Range<'_, K, usize>, V> {
-        Entries {
+    ) -> SlabEntries<'_, btree_map::Range<'_, K, usize>, V> {
+        SlabEntries {
             places: self.places.range(keys),
             values: &self.values,
         }
@@ -126,8 +126,8 @@ impl<K: Ord, V> SlabMap<K, V> {
         Some(self.values.remove(old))
     }
 
-    pub(crate) fn entry(&mut self, key: K) -> Entry<'_, K, V> {
-        Entry {
+    pub(crate) fn entry(&mut self, key: K) -> SlabEntry<'_, K, V> {
+        SlabEntry {
             place: self.places.entry(key),
             values: &mut self.values,
         }
@@ -159,12 +159,12 @@ fn retain<K: Ord>(places: &mut BTreeMap<K, usize>, keeps: &mut dyn FnMut(&K, usi
     places.retain(|key, place| keeps(key, *place));
 }
 
-pub(crate) struct Entry<'m, K, V> {
+pub(crate) struct SlabEntry<'m, K, V> {
     place: btree_map::Entry<'m, K, usize>,
     values: &'m mut Slab<V>,
 }
 
-impl<'m, K: Ord, V> Entry<'m, K, V> {
+impl<'m, K: Ord, V> SlabEntry<'m, K, V> {
     pub(crate) fn or_insert_with(self, make: impl FnOnce() -> V) -> &'m mut V {
         let place = match self.place {
             btree_map::Entry::Occupied(place) => *place.get(),
@@ -186,14 +186,14 @@ impl<'m, K: Ord, V> Entry<'m, K, V> {
 }
 
 /// The entries that an iterator of the B-tree leads to.
-pub(crate) struct Entries<'m, I, V> {
+pub(crate) struct SlabEntries<'m, I, V> {
     places: I,
     values: &'m Slab<V>,
 }
 
-pub(crate) type Iter<'m, K, V> = Entries<'m, btree_map::Iter<'m, K, usize>, V>;
+pub(crate) type Iter<'m, K, V> = SlabEntries<'m, btree_map::Iter<'m, K, usize>, V>;
 
-impl<'m, K, V, I: Iterator<Item = (K, &'m usize)>> Iterator for Entries<'m, I, V> {
+impl<'m, K, V, I: Iterator<Item = (K, &'m usize)>> Iterator for SlabEntries<'m, I, V> {
     type Item = (K, &'m V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -206,7 +206,7 @@ impl<'m, K, V, I: Iterator<Item = (K, &'m usize)>> Iterator for Entries<'m, I, V
     }
 }
 
-impl<'m, K, V, I> DoubleEndedIterator for Entries<'m, I, V>
+impl<'m, K, V, I> DoubleEndedIterator for SlabEntries<'m, I, V>
 where
     I: DoubleEndedIterator<Item = (K, &'m usize)>,
 {

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::oracle::Memory;
+use super::oracle::OracleCells;
 use super::shard::{
     EMPTY, HORIZON_BITS, LEVELS, LISTS_PER_SLOT, horizon, locate, range, slot, slots,
 };
@@ -51,12 +51,12 @@ impl Deadlines {
 /// A wheel and its cells.
 pub(super) struct Bench {
     pub(super) wheel: Wheel,
-    memory: Memory,
+    memory: OracleCells,
 }
 
 impl Bench {
     pub(super) fn new(shards: usize, start: u64, cells: u32) -> Self {
-        let (wheel, memory) = (Wheel::new(shards, Tick(start)), Memory::new(cells));
+        let (wheel, memory) = (Wheel::new(shards, Tick(start)), OracleCells::new(cells));
         Self { wheel, memory }
     }
 
@@ -386,7 +386,7 @@ fn one_of_many_deadlines_that_keeps_being_shortened_takes_no_memory_for_each_tim
 }
 
 /// Counts how often the words of its cells are asked for.
-struct Counted<'m>(&'m Memory, std::cell::Cell<usize>);
+struct Counted<'m>(&'m OracleCells, std::cell::Cell<usize>);
 
 impl Cells for Counted<'_> {
     fn wheel(&self, cell: u32) -> &AtomicU64 {

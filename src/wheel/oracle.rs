@@ -10,16 +10,16 @@ use crate::types::Tick;
 
 /// The wheel's two words of some cells, and nothing else.
 #[derive(Debug)]
-pub(super) struct Memory(Vec<[AtomicU64; 2]>);
+pub(super) struct OracleCells(Vec<[AtomicU64; 2]>);
 
-impl Memory {
+impl OracleCells {
     pub(super) fn new(cells: u32) -> Self {
         let cell = || [AtomicU64::new(0), AtomicU64::new(0)];
         Self((0..cells).map(|_| cell()).collect())
     }
 }
 
-impl Cells for Memory {
+impl Cells for OracleCells {
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         &self.0[cell as usize][0]
     }
@@ -46,7 +46,7 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) struct Oracle {
     wheel: Wheel,
-    memory: Memory,
+    memory: OracleCells,
     deadlines: Vec<Option<u64>>,
     sorted: BTreeSet<(u64, u32)>,
     start: u64,
@@ -64,7 +64,7 @@ impl Oracle {
         assert!(wheel.prepare_sleep(None), "an empty wheel is never due");
         Self {
             wheel,
-            memory: Memory::new(cells),
+            memory: OracleCells::new(cells),
             deadlines: vec![None; cells as usize],
             sorted: BTreeSet::new(),
             start,

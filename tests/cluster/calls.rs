@@ -28,7 +28,7 @@ fn moved(from: impl Store, to: impl Store) -> (Cluster, Cluster, Lease<'static>)
 }
 
 fn await_release(member: &Cluster) {
-    wait_until(|| member.node().holder("key") == Ok(None));
+    wait_until(|| member.node().local_holder("key") == Ok(None));
 }
 
 #[test]

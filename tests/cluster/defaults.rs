@@ -67,7 +67,7 @@ fn a_key_gets_no_second_holder_when_the_store_ends_a_session_early() {
         assert!(!rival.join().unwrap(), "I1");
     });
     lease.release().unwrap();
-    assert_eq!(b.node().holder("key"), Ok(None));
+    assert_eq!(b.node().local_holder("key"), Ok(None));
 }
 
 #[test]

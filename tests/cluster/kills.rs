@@ -141,7 +141,7 @@ fn no_durable_lock_is_lost_revived_or_granted_twice_when_processes_are_killed() 
         let found = eventually(|| match successor.node().try_acquire(key, 0, TTL) {
             Ok(_) => Some(None),
             Err(AcquireError::Held { .. }) => {
-                Some(Some(successor.node().holder(key).ok()??.token.get()))
+                Some(Some(successor.node().local_holder(key).ok()??.token.get()))
             }
             Err(_) => None,
         });

@@ -55,7 +55,7 @@ fn assert_freed(take: impl Fn(&Node) -> Box<dyn Send + '_>) {
         done(servers[0].served());
         let is_held = |&key: &u64| {
             let mut all = servers.iter().chain([&fourth]);
-            !all.any(|server| server.node().holder(key) == Ok(None))
+            !all.any(|server| server.node().local_holder(key) == Ok(None))
         };
         let held: Vec<_> = KEYS.filter(is_held).collect();
         assert_eq!(held, [0_u64; 0], "it serves: {serves}");

@@ -42,7 +42,7 @@ fn a_member_of_format_1_has_its_locks_and_tokens_and_can_be_recovered() {
     fs::remove_file(folder.path().join("member/log/origin")).unwrap();
     let member = builder(&folder).join(&network).wait().unwrap();
     for (key, owner, token) in held {
-        let holder = member.node().holder(&key).unwrap().expect(&key);
+        let holder = member.node().local_holder(&key).unwrap().expect(&key);
         assert_eq!((holder.owner, holder.token), (owner.into(), token));
         assert_eq!(holder.mode == Mode::Shared, key == "shared");
     }

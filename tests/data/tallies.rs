@@ -68,6 +68,6 @@ fn a_lease_with_a_shield_ends_with_its_last_hold() {
             node.validate(NAME, token).unwrap();
             node.release(NAME, token).unwrap();
         }
-        assert_eq!(server.holder(NAME), Ok(None));
+        assert_eq!(server.local_holder(NAME), Ok(None));
     }
 }

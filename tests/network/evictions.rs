@@ -265,5 +265,8 @@ fn a_restarted_member_takes_over_from_its_predecessor_and_from_a_silent_one() {
     drop(first);
     let builder = Cluster::builder(node(), store.connect(), address);
     let second = join(builder.term(LONG).listen(&plain()));
-    assert_eq!(second.node().holder(key).unwrap().unwrap().token, token);
+    assert_eq!(
+        second.node().local_holder(key).unwrap().unwrap().token,
+        token
+    );
 }

@@ -89,7 +89,7 @@ fn a_listener_that_shuts_down_answers_the_calls_that_it_has() {
             commit_all();
             call.is_finished()
         });
-        let holder = server.holder("alice").unwrap().unwrap();
+        let holder = server.local_holder("alice").unwrap().unwrap();
         assert_eq!(holder.token, call.join().unwrap().unwrap());
         shutdown.wait().unwrap();
     });

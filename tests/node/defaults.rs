@@ -55,7 +55,7 @@ fn a_lease_from_the_leader_of_a_log_survives_a_failover() {
     let lease = request.granted();
 
     log.elect(1);
-    let holder = log.nodes[1].holder("alice").unwrap().unwrap();
+    let holder = log.nodes[1].local_holder("alice").unwrap().unwrap();
     assert_eq!(holder.token, lease.token());
 }
 
@@ -70,7 +70,7 @@ fn no_lease_is_returned_if_its_grant_is_lost_in_a_failover() {
     let mut in_session = Task::pending(session.acquire("dave"));
 
     log.elect(1);
-    assert!(new.holder("alice").unwrap().is_none());
+    assert!(new.local_holder("alice").unwrap().is_none());
     assert!(!matches!(tried.poll(), Some(Ok(_))));
     assert!(!matches!(set.poll(), Some(Ok(_))));
     assert!(!matches!(in_session.poll(), Some(Ok(_))));

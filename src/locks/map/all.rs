@@ -14,7 +14,7 @@ use std::{fmt, mem};
 
 use smallvec::SmallVec;
 
-use super::claim::{Claim, Hold, Wanted};
+use super::claim::{EntryClaim, Hold, UnresolvedKey};
 use crate::locks::state::Access;
 use crate::locks::waiting::{cooperate, poll_now, poll_until_ready, poll_within};
 use crate::types::{FencingToken, Key};
@@ -23,22 +23,22 @@ use crate::types::{FencingToken, Key};
 const FEW: usize = 4;
 
 #[derive(Clone, Copy)]
-struct Name {
+struct OrderedName {
     /// What the key's `hash` writes, as a `Key`.
     identity: Key,
     /// Among the keys of the call.
     position: usize,
 }
 
-impl Name {
-    fn of<T>(self, key: T) -> Named<T> {
-        Named { name: self, key }
+impl OrderedName {
+    fn of<T>(self, key: T) -> StagedKey<T> {
+        StagedKey { name: self, key }
     }
 }
 
 /// A key at some stage of its way.
-struct Named<T> {
-    name: Name,
+struct StagedKey<T> {
+    name: OrderedName,
     key: T,
 }
 
@@ -51,10 +51,10 @@ struct Named<T> {
 #[must_use = "the locks are not taken until they are awaited"]
 pub struct LockAll<'m, 'k, K, V, Q: ?Sized = K> {
     /// The keys that are next, from the last to the first.
-    claims: Vec<Named<Claim<'m, K, V>>>,
+    claims: Vec<StagedKey<EntryClaim<'m, K, V>>>,
     /// The keys after those, likewise.
     #[expect(clippy::type_complexity, reason = "a name would need all parameters")]
-    wanted: Vec<Named<(Wanted<'m, 'k, K, V, Q>, Access)>>,
+    wanted: Vec<StagedKey<(UnresolvedKey<'m, 'k, K, V, Q>, Access)>>,
     /// `None` once the future has resolved.
     locked: Option<MultiGuard<'m, K, V>>,
 }
@@ -63,9 +63,11 @@ pub struct LockAll<'m, 'k, K, V, Q: ?Sized = K> {
 impl<K, V, Q: ?Sized> Unpin for LockAll<'_, '_, K, V, Q> {}
 
 impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
-    pub(super) fn new(keys: impl Iterator<Item = (Key, Wanted<'m, 'k, K, V, Q>, Access)>) -> Self {
+    pub(super) fn new(
+        keys: impl Iterator<Item = (Key, UnresolvedKey<'m, 'k, K, V, Q>, Access)>,
+    ) -> Self {
         let named = |(position, (identity, wanted, access))| {
-            Name { identity, position }.of((wanted, access))
+            OrderedName { identity, position }.of((wanted, access))
         };
         let mut wanted: Vec<_> = keys.enumerate().map(named).collect();
         wanted.sort_unstable_by_key(|named| Reverse(named.name.identity));
@@ -81,7 +83,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
     /// keeps its locks and its place.
     pub fn into_owned(mut self) -> LockAll<'static, 'static, K, V> {
         self.pin_from(0);
-        let owned = |claim: Named<Claim<'m, K, V>>| claim.name.of(claim.key.into_owned());
+        let owned = |claim: StagedKey<EntryClaim<'m, K, V>>| claim.name.of(claim.key.into_owned());
         LockAll {
             claims: self.claims.into_iter().map(owned).collect(),
             wanted: Vec::new(),
@@ -108,7 +110,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
         poll_within(timeout, |waker| self.poll_keys(waker))
     }
 
-    /// Locks one key after the other; see [`Claim::poll`].
+    /// Locks one key after the other; see [`EntryClaim::poll`].
     fn poll_keys(&mut self, waker: Option<&Waker>) -> Poll<MultiGuard<'m, K, V>> {
         while let Some(MultiGuard { holds }) = &mut self.locked {
             if let Some(next) = self.claims.last_mut() {
@@ -117,7 +119,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
                 self.claims.pop();
                 continue;
             }
-            let [others @ .., Named { name, key }] = &self.wanted[..] else {
+            let [others @ .., StagedKey { name, key }] = &self.wanted[..] else {
                 break;
             };
             let alike = (others.iter().rev())
@@ -128,7 +130,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
                 continue;
             }
             let (wanted, access) = key;
-            let mut claim = Claim::none();
+            let mut claim = EntryClaim::none();
             let (name, hold) = (*name, wanted.arrive(*access, waker, &mut claim));
             self.wanted.pop();
             let Some(hold) = hold else {
@@ -144,7 +146,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
     /// position and its strongest access.
     fn pin_from(&mut self, first: usize) {
         let mut claims = Vec::new();
-        for Named {
+        for StagedKey {
             name,
             key: (wanted, access),
         } in &self.wanted[first..]
@@ -152,7 +154,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
             claims.push(name.of(wanted.pin(*access)));
         }
         self.wanted.truncate(first);
-        claims.sort_unstable_by_key(|Named { name, key }| {
+        claims.sort_unstable_by_key(|StagedKey { name, key }| {
             (Reverse((name.identity, key.id.number)), name.position)
         });
         claims.dedup_by(|repeat, kept| {
@@ -190,7 +192,7 @@ impl<K, V, Q: ?Sized> fmt::Debug for LockAll<'_, '_, K, V, Q> {
 #[must_use = "dropping the guard releases the locks"]
 pub struct MultiGuard<'m, K, V> {
     /// In the order in which they were locked.
-    holds: Vec<Named<Hold<'m, K, V>>>,
+    holds: Vec<StagedKey<Hold<'m, K, V>>>,
 }
 
 impl<K, V> MultiGuard<'_, K, V> {
@@ -227,7 +229,7 @@ impl<K, V> MultiGuard<'_, K, V> {
     /// which the call has named them. A key that was named twice comes once.
     pub fn slots(&mut self) -> impl ExactSizeIterator<Item = &mut Option<V>> {
         let mut slots = SmallVec::<_, FEW>::new();
-        for Named { name, key } in &mut self.holds {
+        for StagedKey { name, key } in &mut self.holds {
             if let Some(slot) = key.value_mut() {
                 slots.push((name.position, slot));
             }
@@ -247,7 +249,7 @@ impl<K, V> MultiGuard<'_, K, V> {
 
     /// Returns the same guard without the borrow of the map.
     pub fn into_owned(mut self) -> MultiGuard<'static, K, V> {
-        let owned = |hold: Named<Hold<'_, K, V>>| hold.name.of(hold.key.into_owned());
+        let owned = |hold: StagedKey<Hold<'_, K, V>>| hold.name.of(hold.key.into_owned());
         let holds = mem::take(&mut self.holds).into_iter().map(owned).collect();
         MultiGuard { holds }
     }
@@ -260,7 +262,7 @@ impl<K, V> MultiGuard<'_, K, V> {
         let identity = stripes.identity::<K>(key);
         let hash = stripes.hash(identity);
         let id = stripes.stripe(hash).find(hash, key)?.id;
-        let order = |hold: &Named<Hold<'_, K, V>>| (hold.name.identity, hold.key.id.number);
+        let order = |hold: &StagedKey<Hold<'_, K, V>>| (hold.name.identity, hold.key.id.number);
         (self
             .holds
             .binary_search_by_key(&(identity, id.number), order))

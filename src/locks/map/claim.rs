@@ -1,4 +1,5 @@
-//! The way of one caller to a key's value, and back: [`Wanted`], [`Claim`] and [`Hold`].
+//! The way of one caller to a key's value, and back: [`UnresolvedKey`], [`EntryClaim`] and
+//! [`Hold`].
 //!
 //! `entry.rs` has the protocol. A caller takes each step of it under the stripe's mutex. Without
 //! the mutex, it wakes others, and drops wakers, keys and values.
@@ -7,26 +8,26 @@ use std::borrow::Borrow;
 use std::mem;
 use std::task::{Poll, Waker};
 
-use super::entries::Entries;
-use super::entry::{Id, Loan, Value};
+use super::entries::MapStripe;
+use super::entry::{Id, Loan, StoredValue};
 use crate::locks::state::{Access, Ticket, Wakes};
-use crate::locks::stripes::{Shared, Stripes, StripesRef};
+use crate::locks::stripes::{SharedStripes, Stripes, StripesRef};
 use crate::sync::Arc;
 use crate::sync::facade::MutexGuard;
 use crate::types::FencingToken;
 
-pub(super) type MapRef<'m, K, V> = StripesRef<'m, Entries<K, V>>;
+pub(super) type MapRef<'m, K, V> = StripesRef<'m, MapStripe<K, V>>;
 
 /// A key that a caller has named, but not looked up yet.
-pub(super) struct Wanted<'m, 'k, K, V, Q: ?Sized> {
-    pub(super) map: &'m Shared<Entries<K, V>>,
+pub(super) struct UnresolvedKey<'m, 'k, K, V, Q: ?Sized> {
+    pub(super) map: &'m SharedStripes<MapStripe<K, V>>,
     pub(super) hash: u64,
     pub(super) key: &'k Q,
     /// Makes the key of a new entry.
     pub(super) own: fn(&Q) -> K,
 }
 
-impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
+impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> UnresolvedKey<'m, '_, K, V, Q> {
     /// Pins the key's entry, and holds the key in the same step if it can. If not, the empty
     /// `claim` gets the pin, and a caller with a `waker` joins the queue.
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -34,7 +35,7 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
         &self,
         access: Access,
         waker: Option<&Waker>,
-        claim: &mut Claim<'m, K, V>,
+        claim: &mut EntryClaim<'m, K, V>,
     ) -> Option<Hold<'m, K, V>> {
         debug_assert!(claim.map.is_none(), "a claim has one pin");
         let mut entries = self.map.stripes.stripe(self.hash);
@@ -57,17 +58,17 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
         None
     }
 
-    pub(super) fn pin(&self, access: Access) -> Claim<'m, K, V> {
+    pub(super) fn pin(&self, access: Access) -> EntryClaim<'m, K, V> {
         let id = (self.map.stripes.stripe(self.hash))
             .pin(self.hash, self.key, self.own)
             .0
             .id;
-        Claim::new(MapRef::Borrowed(self.map), id, access)
+        EntryClaim::new(MapRef::Borrowed(self.map), id, access)
     }
 }
 
 /// A pin on an entry, and perhaps a place among its waiters. Dropping it gives up both.
-pub(super) struct Claim<'m, K, V> {
+pub(super) struct EntryClaim<'m, K, V> {
     /// `None` if it has no pin.
     map: Option<MapRef<'m, K, V>>,
     pub(super) id: Id,
@@ -75,7 +76,7 @@ pub(super) struct Claim<'m, K, V> {
     ticket: Option<Ticket>,
 }
 
-impl<'m, K, V> Claim<'m, K, V> {
+impl<'m, K, V> EntryClaim<'m, K, V> {
     /// A claim that stays pending.
     #[inline]
     pub(super) fn none() -> Self {
@@ -106,7 +107,7 @@ impl<'m, K, V> Claim<'m, K, V> {
     }
 
     /// Locks the entry's stripe, unless this claim has no pin.
-    pub(super) fn stripe(&self) -> Option<MutexGuard<'_, Entries<K, V>>> {
+    pub(super) fn stripe(&self) -> Option<MutexGuard<'_, MapStripe<K, V>>> {
         Some(self.map.as_ref()?.stripe(self.id.hash))
     }
 
@@ -118,8 +119,8 @@ impl<'m, K, V> Claim<'m, K, V> {
         self.ticket.is_some()
     }
 
-    pub(super) fn into_owned(mut self) -> Claim<'static, K, V> {
-        Claim {
+    pub(super) fn into_owned(mut self) -> EntryClaim<'static, K, V> {
+        EntryClaim {
             map: self.map.take().map(MapRef::into_owned),
             id: self.id,
             access: self.access,
@@ -174,7 +175,7 @@ impl<'m, K, V> Claim<'m, K, V> {
     }
 }
 
-impl<K, V> Drop for Claim<'_, K, V> {
+impl<K, V> Drop for EntryClaim<'_, K, V> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if self.map.is_some() {
@@ -205,7 +206,7 @@ impl<K, V> Hold<'_, K, V> {
         map.stripe(self.id.hash).get(self.id).0.key.clone()
     }
 
-    pub(super) fn stripes(&self) -> Option<&Stripes<Entries<K, V>>> {
+    pub(super) fn stripes(&self) -> Option<&Stripes<MapStripe<K, V>>> {
         self.map.as_deref()
     }
 
@@ -213,8 +214,8 @@ impl<K, V> Hold<'_, K, V> {
     #[expect(clippy::ref_option, reason = "a guard dereferences to it")]
     pub(super) fn value(&self) -> &Option<V> {
         match &self.loan.value {
-            Value::Own(value) => value,
-            Value::Shared(value) => value,
+            StoredValue::Own(value) => value,
+            StoredValue::Shared(value) => value,
         }
     }
 
@@ -222,7 +223,7 @@ impl<K, V> Hold<'_, K, V> {
     #[inline]
     pub(super) fn value_mut(&mut self) -> Option<&mut Option<V>> {
         match &mut self.loan.value {
-            Value::Own(value) if self.access == Access::Write => Some(value),
+            StoredValue::Own(value) if self.access == Access::Write => Some(value),
             _ => None,
         }
     }
@@ -248,7 +249,7 @@ impl<K, V> Hold<'_, K, V> {
     #[inline]
     pub(super) fn read_on(
         &mut self,
-        step: impl FnOnce(&mut Entries<K, V>, Access, &mut Value<V>, &mut Wakes),
+        step: impl FnOnce(&mut MapStripe<K, V>, Access, &mut StoredValue<V>, &mut Wakes),
     ) {
         let Some(map) = &self.map else { return };
         let mut wakes = Wakes::default();
@@ -277,13 +278,13 @@ impl<K, V> Drop for Hold<'_, K, V> {
             return;
         };
         let written = match &mut self.loan.value {
-            Value::Own(value) => (self.access == Access::Write).then_some(value),
-            shared @ Value::Shared(_) => {
+            StoredValue::Own(value) => (self.access == Access::Write).then_some(value),
+            shared @ StoredValue::Shared(_) => {
                 // The last reader of an evicted load drops the value, but only after the unlock.
-                if let Value::Shared(value) = shared.take()
+                if let StoredValue::Shared(value) = shared.take()
                     && let Some(last) = Arc::into_inner(value)
                 {
-                    *shared = Value::Own(last);
+                    *shared = StoredValue::Own(last);
                 }
                 None
             }

@@ -8,24 +8,24 @@ use std::borrow::Borrow;
 use hashbrown::HashTable;
 use hashbrown::hash_table::OccupiedEntry;
 
-use super::entry::{Counters, Entry, Id, Number, Value};
-use super::loads::{Arrival, Loads};
+use super::entry::{Counters, Id, KeyEntry, Number, StoredValue};
+use super::loads::{LoadTurn, Loads};
 use crate::locks::state::{Access, Wakes};
 use crate::locks::stripes::{Tokens, shrink};
 
 /// Side by side in the table, the entries of different threads would share cache lines: calls on
 /// two threads then take a third longer.
-type Boxed<K, V> = Box<Entry<K, V>>;
+type Boxed<K, V> = Box<KeyEntry<K, V>>;
 
 /// With its mutex, it fills one cache line.
-pub(super) struct Entries<K, V> {
+pub(super) struct MapStripe<K, V> {
     table: HashTable<Boxed<K, V>>,
     counters: Counters,
     pub(super) loads: Loads<V>,
 }
 
 /// An entry, with the counters of its stripe.
-pub(super) type Found<'e, K, V> = (&'e mut Entry<K, V>, &'e mut Counters);
+pub(super) type Found<'e, K, V> = (&'e mut KeyEntry<K, V>, &'e mut Counters);
 
 #[inline]
 fn has_key<K: Borrow<Q>, V, Q: Eq + ?Sized>(hash: u64, key: &Q) -> impl Fn(&Boxed<K, V>) -> bool {
@@ -40,7 +40,7 @@ fn pinned<K, V>(table: &mut HashTable<Boxed<K, V>>, id: Id) -> OccupiedEntry<'_,
     }
 }
 
-impl<K, V> Entries<K, V> {
+impl<K, V> MapStripe<K, V> {
     pub(super) fn new(tokens: Tokens) -> Self {
         Self {
             table: HashTable::new(),
@@ -53,14 +53,14 @@ impl<K, V> Entries<K, V> {
         self.counters.values
     }
 
-    pub(super) fn find<Q: Eq + ?Sized>(&self, hash: u64, key: &Q) -> Option<&Entry<K, V>>
+    pub(super) fn find<Q: Eq + ?Sized>(&self, hash: u64, key: &Q) -> Option<&KeyEntry<K, V>>
     where
         K: Borrow<Q>,
     {
         self.table.find(hash, has_key(hash, key)).map(Box::as_ref)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<K, V>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &KeyEntry<K, V>> {
         self.table.iter().map(Box::as_ref)
     }
 
@@ -132,9 +132,9 @@ impl<K, V> Entries<K, V> {
     pub(super) fn publish(
         &mut self,
         id: Id,
-        member: Arrival,
+        member: LoadTurn,
         access: Access,
-        value: &mut Value<V>,
+        value: &mut StoredValue<V>,
         wakes: &mut Wakes,
     ) {
         let entry = pinned(&mut self.table, id).into_mut();
@@ -172,7 +172,7 @@ impl<K, V> Entries<K, V> {
 #[inline]
 fn insert<K, V>(table: &mut HashTable<Boxed<K, V>>, hash: u64, key: K) -> &mut Boxed<K, V> {
     let number = Number::unique();
-    let entry = Box::new(Entry::new(Id { hash, number }, key));
+    let entry = Box::new(KeyEntry::new(Id { hash, number }, key));
     let inserted = table.insert_unique(hash, entry, |entry| entry.id.hash);
     inserted.into_mut()
 }

@@ -1,4 +1,5 @@
-//! One key of a map: its lock ([`State`]) and its value. Its stripe's mutex orders all steps.
+//! One key of a map: its lock ([`PlainLockState`]) and its value. Its stripe's mutex orders all
+//! steps.
 //!
 //! A waiter that has become a holder fetches its loan when it is polled.
 //!
@@ -13,7 +14,7 @@ use std::cell::Cell;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::locks::state::{Access, State, Wakes};
+use crate::locks::state::{Access, PlainLockState, Wakes};
 use crate::locks::stripes::Tokens;
 use crate::sync::Arc;
 use crate::types::FencingToken;
@@ -61,20 +62,20 @@ impl Counters {
 
     /// Lends a value under a new token.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn loan<V>(&mut self, value: Value<V>) -> Loan<V> {
+    pub(super) fn loan<V>(&mut self, value: StoredValue<V>) -> Loan<V> {
         let token = self.tokens.take();
         Loan { token, value }
     }
 }
 
 /// A key's value, in the form that its last holder has needed.
-pub(super) enum Value<V> {
+pub(super) enum StoredValue<V> {
     Own(Option<V>),
     /// Never `None`.
     Shared(Arc<Option<V>>),
 }
 
-impl<V> Value<V> {
+impl<V> StoredValue<V> {
     #[inline]
     pub(super) fn take(&mut self) -> Self {
         mem::replace(self, Self::Own(None))
@@ -103,30 +104,30 @@ impl<V> Value<V> {
 /// What a holder gets from its entry.
 pub(super) struct Loan<V> {
     pub(super) token: FencingToken,
-    pub(super) value: Value<V>,
+    pub(super) value: StoredValue<V>,
 }
 
-pub(super) struct Entry<K, V> {
+pub(super) struct KeyEntry<K, V> {
     pub(super) id: Id,
     pub(super) key: K,
     /// Empty while a writer has it.
-    pub(super) value: Value<V>,
+    pub(super) value: StoredValue<V>,
     /// As the last writer has left the key.
     pub(super) has_value: bool,
     pub(super) pins: usize,
-    pub(super) state: State,
+    pub(super) state: PlainLockState,
 }
 
-impl<K, V> Entry<K, V> {
+impl<K, V> KeyEntry<K, V> {
     #[inline]
     pub(super) fn new(id: Id, key: K) -> Self {
         Self {
             id,
             key,
-            value: Value::Own(None),
+            value: StoredValue::Own(None),
             has_value: false,
             pins: 0,
-            state: State::default(),
+            state: PlainLockState::default(),
         }
     }
 
@@ -143,7 +144,7 @@ impl<K, V> Entry<K, V> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lend(&mut self, access: Access, counters: &mut Counters) -> Loan<V> {
         let value = match access {
-            Access::Write => Value::Own(self.value.take().into_own()),
+            Access::Write => StoredValue::Own(self.value.take().into_own()),
             Access::Read => self.value.share(),
         };
         counters.loan(value)
@@ -169,7 +170,7 @@ impl<K, V> Entry<K, V> {
         value: Option<V>,
         counters: &mut Counters,
         wakes: &mut Wakes,
-    ) -> Value<V> {
+    ) -> StoredValue<V> {
         self.store(value, counters);
         self.state.downgrade(wakes);
         self.value.share()
@@ -181,6 +182,6 @@ impl<K, V> Entry<K, V> {
         counters.values -= usize::from(self.has_value);
         self.has_value = value.is_some();
         // The writer has left nothing to drop.
-        mem::forget(mem::replace(&mut self.value, Value::Own(value)));
+        mem::forget(mem::replace(&mut self.value, StoredValue::Own(value)));
     }
 }

@@ -35,27 +35,27 @@ use std::task::{Poll, Waker};
 
 use hashbrown::HashTable;
 
-use super::entry::{Id, Value};
+use super::entry::{Id, StoredValue};
 use crate::locks::state::{Wakes, renew_waker};
 use crate::locks::stripes::shrink;
 use crate::sync::Arc;
 
 /// The number of a member in its round. A newer member has a higher one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Arrival(u64);
+pub(super) struct LoadTurn(u64);
 
 /// The error of a load, for the members that expect its type.
 pub(super) type Failure = Arc<dyn Any + Send + Sync>;
 
 /// Ends the wait of a member.
-pub(super) enum Answer<V> {
+pub(super) enum LoadAnswer<V> {
     Turn,
     /// The member is a reader of the key.
-    Value(Value<V>),
+    Value(StoredValue<V>),
     Failure(Failure),
 }
 
-struct Waiter {
+struct LoadWaiter {
     /// The type of the failures that it accepts.
     errors: TypeId,
     has_missed: bool,
@@ -71,17 +71,17 @@ enum Phase {
 }
 
 struct Turn {
-    member: Arrival,
+    member: LoadTurn,
     phase: Phase,
 }
 
 pub(super) struct Round<V> {
     id: Id,
     members: usize,
-    last: Arrival,
+    last: LoadTurn,
     turn: Option<Turn>,
-    waiters: BTreeMap<Arrival, Waiter>,
-    answers: BTreeMap<Arrival, Answer<V>>,
+    waiters: BTreeMap<LoadTurn, LoadWaiter>,
+    answers: BTreeMap<LoadTurn, LoadAnswer<V>>,
 }
 
 impl<V> Round<V> {
@@ -89,14 +89,14 @@ impl<V> Round<V> {
         Self {
             id,
             members: 0,
-            last: Arrival::default(),
+            last: LoadTurn::default(),
             turn: None,
             waiters: BTreeMap::new(),
             answers: BTreeMap::new(),
         }
     }
 
-    fn has_turn(&self, member: Arrival) -> bool {
+    fn has_turn(&self, member: LoadTurn) -> bool {
         self.turn.as_ref().is_some_and(|turn| turn.member == member)
     }
 
@@ -122,10 +122,10 @@ impl<V> Round<V> {
     /// will be woken by `waker`, and `replaced` gets its earlier one.
     pub(super) fn poll(
         &mut self,
-        member: Arrival,
+        member: LoadTurn,
         waker: Option<&Waker>,
         replaced: &mut Option<Waker>,
-    ) -> Poll<Answer<V>> {
+    ) -> Poll<LoadAnswer<V>> {
         if let Some(answer) = self.answers.remove(&member) {
             return Poll::Ready(answer);
         }
@@ -134,7 +134,7 @@ impl<V> Round<V> {
         }
         let Some(waiter) = self.waiters.get_mut(&member) else {
             debug_assert!(self.has_turn(member));
-            return Poll::Ready(Answer::Turn);
+            return Poll::Ready(LoadAnswer::Turn);
         };
         renew_waker(&mut waiter.waker, waker, replaced);
         waiter.has_missed = true;
@@ -142,14 +142,14 @@ impl<V> Round<V> {
     }
 
     /// Returns the waker of that waiter.
-    fn give_turn(&mut self, member: Arrival) -> Option<Waker> {
+    fn give_turn(&mut self, member: LoadTurn) -> Option<Waker> {
         let phase = Phase::Locking;
         self.turn = Some(Turn { member, phase });
         self.waiters.remove(&member)?.waker
     }
 
     /// The member has the turn and the write lock.
-    pub(super) fn begin_load(&mut self, member: Arrival) {
+    pub(super) fn begin_load(&mut self, member: LoadTurn) {
         debug_assert!(self.has_turn(member));
         let phase = Phase::Loading;
         self.turn = Some(Turn { member, phase });
@@ -158,27 +158,31 @@ impl<V> Round<V> {
     /// Rule 2, for a member that reads a value. `admit` adds a reader to the key.
     pub(super) fn publish(
         &mut self,
-        member: Arrival,
+        member: LoadTurn,
         wakes: &mut Wakes,
-        mut admit: impl FnMut() -> Value<V>,
+        mut admit: impl FnMut() -> StoredValue<V>,
     ) {
         if self.has_turn(member) {
             self.turn = None;
-            self.answer(|waiter| waiter.has_missed, || Answer::Value(admit()), wakes);
+            self.answer(
+                |waiter| waiter.has_missed,
+                || LoadAnswer::Value(admit()),
+                wakes,
+            );
         }
     }
 
     /// Gives the failure of the running load to the members that accept it.
     pub(super) fn fail(&mut self, failure: &Failure, wakes: &mut Wakes) {
         let errors = (**failure).type_id();
-        let answer = || Answer::Failure(Arc::clone(failure));
+        let answer = || LoadAnswer::Failure(Arc::clone(failure));
         self.answer(|waiter| waiter.errors == errors, answer, wakes);
     }
 
     fn answer(
         &mut self,
-        is_selected: impl Fn(&Waiter) -> bool,
-        mut answer: impl FnMut() -> Answer<V>,
+        is_selected: impl Fn(&LoadWaiter) -> bool,
+        mut answer: impl FnMut() -> LoadAnswer<V>,
         wakes: &mut Wakes,
     ) {
         for (member, waiter) in self.waiters.extract_if(.., |_, waiter| is_selected(waiter)) {
@@ -188,7 +192,7 @@ impl<V> Round<V> {
     }
 
     /// Rule 3.
-    fn pass_turn(&mut self, leaver: Arrival, wakes: &mut Wakes) {
+    fn pass_turn(&mut self, leaver: LoadTurn, wakes: &mut Wakes) {
         self.turn = None;
         let mut waiters = self.waiters.keys().copied();
         let next = match waiters.next() {
@@ -201,9 +205,9 @@ impl<V> Round<V> {
 }
 
 /// The remains of a member, which the caller drops without the mutex.
-pub(super) struct Left<V> {
-    pub(super) answer: Option<Answer<V>>,
-    _waiter: Option<Waiter>,
+pub(super) struct LoaderRemains<V> {
+    pub(super) answer: Option<LoadAnswer<V>>,
+    _waiter: Option<LoadWaiter>,
 }
 
 /// The rounds of one stripe. Few entries have one, so an entry has no field for it. `None` until
@@ -229,12 +233,12 @@ impl<V> Loads<V> {
         round.expect("a round stays while it has a member")
     }
 
-    pub(super) fn join(&mut self, id: Id, errors: TypeId) -> Arrival {
+    pub(super) fn join(&mut self, id: Id, errors: TypeId) -> LoadTurn {
         let slot = (self.rounds()).entry(id.hash, |round| round.id == id, |round| round.id.hash);
         let round = slot.or_insert_with(|| Round::new(id)).into_mut();
         round.members += 1;
         round.last.0 += 1;
-        let waiter = Waiter {
+        let waiter = LoadWaiter {
             errors,
             has_missed: false,
             waker: None,
@@ -243,7 +247,12 @@ impl<V> Loads<V> {
         round.last
     }
 
-    pub(super) fn leave(&mut self, id: Id, member: Arrival, wakes: &mut Wakes) -> Left<V> {
+    pub(super) fn leave(
+        &mut self,
+        id: Id,
+        member: LoadTurn,
+        wakes: &mut Wakes,
+    ) -> LoaderRemains<V> {
         let Ok(mut found) = self.rounds().find_entry(id.hash, |round| round.id == id) else {
             unreachable!("a round stays while it has a member");
         };
@@ -251,7 +260,7 @@ impl<V> Loads<V> {
         if round.has_turn(member) {
             round.pass_turn(member, wakes);
         }
-        let left = Left {
+        let left = LoaderRemains {
             answer: round.answers.remove(&member),
             _waiter: round.waiters.remove(&member),
         };

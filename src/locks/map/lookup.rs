@@ -9,9 +9,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use super::claim::{Claim, Hold, Wanted};
-use super::loads::{Answer, Failure};
-use super::member::Member;
+use super::claim::{EntryClaim, Hold, UnresolvedKey};
+use super::loads::{Failure, LoadAnswer};
+use super::member::RoundMember;
 use super::one::Loaded;
 use crate::locks::state::Access;
 use crate::locks::waiting::{cooperate, poll_now, poll_until_ready, poll_within};
@@ -29,11 +29,11 @@ use crate::types::FencingToken;
 #[must_use = "a key is not looked up until it is awaited"]
 pub struct Lookup<'m, 'k, K, V, Q: ?Sized = K, E = Infallible> {
     /// `None` once the key has been looked up.
-    wanted: Option<Wanted<'m, 'k, K, V, Q>>,
+    wanted: Option<UnresolvedKey<'m, 'k, K, V, Q>>,
     /// `None` until it has to wait or to load.
-    member: Option<Member<'m, K, V>>,
+    member: Option<RoundMember<'m, K, V>>,
     /// Without a pin while the member waits for an answer.
-    claim: Claim<'m, K, V>,
+    claim: EntryClaim<'m, K, V>,
     errors: PhantomData<fn(E) -> E>,
 }
 
@@ -44,11 +44,11 @@ where
     E: Clone + 'static,
 {
     #[inline]
-    pub(super) fn new(wanted: Wanted<'m, 'k, K, V, Q>) -> Self {
+    pub(super) fn new(wanted: UnresolvedKey<'m, 'k, K, V, Q>) -> Self {
         Self {
             wanted: Some(wanted),
             member: None,
-            claim: Claim::none(),
+            claim: EntryClaim::none(),
             errors: PhantomData,
         }
     }
@@ -61,7 +61,7 @@ where
         };
         Lookup {
             wanted: None,
-            member: self.member.map(Member::into_owned),
+            member: self.member.map(RoundMember::into_owned),
             claim: claim.into_owned(),
             errors: PhantomData,
         }
@@ -100,7 +100,7 @@ where
     #[cold]
     fn poll_slow(&mut self, waker: Option<&Waker>) -> Poll<Found<'m, K, V, E>> {
         if self.member.is_none() {
-            self.member = Member::join(&self.claim, TypeId::of::<E>());
+            self.member = RoundMember::join(&self.claim, TypeId::of::<E>());
         }
         let Some(member) = &self.member else {
             return Poll::Pending;
@@ -127,8 +127,8 @@ where
 
 /// Takes the steps of a member until it holds the key with a value, or for a load.
 fn poll_member<'m, K, V>(
-    member: &Member<'m, K, V>,
-    claim: &mut Claim<'m, K, V>,
+    member: &RoundMember<'m, K, V>,
+    claim: &mut EntryClaim<'m, K, V>,
     waker: Option<&Waker>,
 ) -> Poll<Result<Hold<'m, K, V>, Failure>> {
     loop {
@@ -142,11 +142,11 @@ fn poll_member<'m, K, V>(
             reading = Some(hold);
         }
         *claim = match ready!(member.poll(waker)) {
-            Answer::Turn if reading.is_some() => member.claim(Access::Write),
+            LoadAnswer::Turn if reading.is_some() => member.claim(Access::Write),
             // A writer may have inserted a value since the miss, and readers may hold that.
-            Answer::Turn => member.claim(Access::Read),
-            Answer::Value(value) => return Poll::Ready(Ok(member.hold(value))),
-            Answer::Failure(failure) => return Poll::Ready(Err(failure)),
+            LoadAnswer::Turn => member.claim(Access::Read),
+            LoadAnswer::Value(value) => return Poll::Ready(Ok(member.hold(value))),
+            LoadAnswer::Failure(failure) => return Poll::Ready(Err(failure)),
         };
     }
 }
@@ -195,7 +195,7 @@ pub enum Found<'m, K, V, E = Infallible> {
 /// Dropping it gives up the load. Then [another caller](super::LockMap::get_or_load) loads.
 #[must_use = "dropping it gives up the load"]
 pub struct Vacancy<'m, K, V, E = Infallible> {
-    member: Member<'m, K, V>,
+    member: RoundMember<'m, K, V>,
     hold: Hold<'m, K, V>,
     errors: PhantomData<fn(E) -> E>,
 }

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::claim::{Claim, Hold, Wanted};
+use super::claim::{EntryClaim, Hold, UnresolvedKey};
 use crate::locks::state::Access;
 use crate::locks::waiting::{block, cooperate};
 use crate::types::FencingToken;
@@ -33,22 +33,22 @@ pub type WriteGuard<'m, K, V> = Guard<'m, K, V, true>;
 #[must_use = "a lock is not taken until it is awaited"]
 pub struct Lock<'m, 'k, K, V, Q: ?Sized, const WRITES: bool> {
     /// `None` once the key has been looked up.
-    wanted: Option<Wanted<'m, 'k, K, V, Q>>,
-    claim: Claim<'m, K, V>,
+    wanted: Option<UnresolvedKey<'m, 'k, K, V, Q>>,
+    claim: EntryClaim<'m, K, V>,
 }
 
 impl<'m, 'k, K, V, Q: ?Sized, const WRITES: bool> Lock<'m, 'k, K, V, Q, WRITES> {
     pub(super) const ACCESS: Access = if WRITES { Access::Write } else { Access::Read };
 
     #[inline]
-    pub(super) fn new(wanted: Wanted<'m, 'k, K, V, Q>) -> Self {
+    pub(super) fn new(wanted: UnresolvedKey<'m, 'k, K, V, Q>) -> Self {
         Self {
             wanted: Some(wanted),
-            claim: Claim::none(),
+            claim: EntryClaim::none(),
         }
     }
 
-    pub(super) fn of_claim(claim: Claim<'m, K, V>) -> Self {
+    pub(super) fn of_claim(claim: EntryClaim<'m, K, V>) -> Self {
         let wanted = None;
         Self { wanted, claim }
     }

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use super::claim::{Claim, Hold, MapRef};
+use super::claim::{EntryClaim, Hold, MapRef};
 use crate::locks::state::Access;
 use crate::locks::waiting::{cooperate, poll_now, poll_until_ready, poll_within};
 
@@ -26,7 +26,7 @@ pub struct Retain<'m, K, V, F = ()> {
     map: MapRef<'m, K, V>,
     next_stripe: usize,
     /// The keys that were in use. It waits for the last one.
-    busy: Vec<Claim<'m, K, V>>,
+    busy: Vec<EntryClaim<'m, K, V>>,
     filter: F,
     keeps: Keeps<K, V, F>,
 }
@@ -50,7 +50,7 @@ impl<'m, K, V, F> Retain<'m, K, V, F> {
         Retain {
             map: self.map.into_owned(),
             next_stripe: self.next_stripe,
-            busy: self.busy.into_iter().map(Claim::into_owned).collect(),
+            busy: self.busy.into_iter().map(EntryClaim::into_owned).collect(),
             filter: self.filter,
             keeps: self.keeps,
         }
@@ -91,10 +91,10 @@ impl<'m, K, V, F> Retain<'m, K, V, F> {
         Poll::Ready(())
     }
 
-    fn pin_next_stripe(&mut self) -> Option<Vec<Claim<'m, K, V>>> {
+    fn pin_next_stripe(&mut self) -> Option<Vec<EntryClaim<'m, K, V>>> {
         let ids = self.map.nth(self.next_stripe)?.pin_all();
         self.next_stripe += 1;
-        let claim = |id| Claim::new(self.map.clone(), id, Access::Write);
+        let claim = |id| EntryClaim::new(self.map.clone(), id, Access::Write);
         Some(ids.into_iter().map(claim).collect())
     }
 

@@ -1,13 +1,13 @@
 use super::*;
 
-fn capacity(state: &State) -> Option<usize> {
+fn capacity(state: &PlainLockState) -> Option<usize> {
     Some(state.queue.as_ref()?.waiters.capacity())
 }
 
 /// I9: behind a holder and a waiter that stay, others time out for ever.
 #[test]
 fn waiters_that_give_up_leave_no_memory() {
-    let mut state = State::default();
+    let mut state = PlainLockState::default();
     let mut wakes = Wakes::default();
     assert!(state.try_lock(Access::Write));
     let first = state.wait(Access::Write, Waker::noop());

@@ -2,12 +2,12 @@
 
 use std::task::{Context, Poll, ready};
 
-use super::{Acquire, Answer, Extras, State};
+use super::{Acquire, AcquireState, Answer, Extras};
 use crate::engine::seam::coordination::{KeyOp, Patience, PendingLocks};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::{Named, ask};
 use crate::manager::coordinated;
-use crate::manager::remote::{Wait, answer, blocking};
+use crate::manager::remote::{WaitForAnswer, answer, blocking};
 use crate::queue::{AcquireRequest, Acquired, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -47,7 +47,12 @@ impl Acquire<'_> {
             key: self.plain.key,
             bytes: name.as_deref(),
         };
-        let asked = ask(self.engine.get(), KeyOp::Holder, (named, None), Wait::Block)?;
+        let asked = ask(
+            self.engine.get(),
+            KeyOp::Holder,
+            (named, None),
+            WaitForAnswer::Block,
+        )?;
         Some(asked.holders_now())
     }
 
@@ -58,7 +63,7 @@ impl Acquire<'_> {
         may_wait: bool,
     ) -> Result<PendingLocks<Acquired>, AcquireError> {
         let is_under_way = matches!(self.extras.as_deref(), Some(Extras::Coordinated(..)));
-        if is_under_way || !matches!(*self.state, State::New) {
+        if is_under_way || !matches!(*self.state, AcquireState::New) {
             return Err(AcquireError::TimedOut);
         }
         let engine = self.engine.get();
@@ -88,7 +93,7 @@ impl Acquire<'_> {
     #[inline(never)]
     pub(super) fn try_coordinated(&self) -> Answer {
         let asking = self.coordinate(self.name(), false)?;
-        blocking(answer(self.engine.get(), Wait::Block, asking))
+        blocking(answer(self.engine.get(), WaitForAnswer::Block, asking))
     }
 
     #[cold]
@@ -101,12 +106,12 @@ impl Acquire<'_> {
                         .as_mut()
                         .poll(&mut Context::from_waker(context.waker()))
                 );
-                *self.state = State::Done;
+                *self.state = AcquireState::Done;
                 return Poll::Ready(answer);
             }
             let name = self.name();
             let asking = self.coordinate(name.clone(), true);
-            let asking = asking.inspect_err(|_| *self.state = State::Done)?;
+            let asking = asking.inspect_err(|_| *self.state = AcquireState::Done)?;
             match self.extras.as_deref_mut() {
                 Some(extras) => *extras = Extras::Coordinated(asking, name),
                 None => *self.extras = Some(Box::new(Extras::Coordinated(asking, name))),

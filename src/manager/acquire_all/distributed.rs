@@ -2,14 +2,14 @@
 
 use std::task::{Context, Poll, ready};
 
-use super::{AcquireAll, CoordinatedGrant, State};
+use super::{AcquireAll, AcquireAllState, CoordinatedGrant};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{CoordinatedTarget, KeyOp, Patience, check_count};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::results;
-use crate::manager::coordinated::{self, Pending};
+use crate::manager::coordinated::{self, CoordinatedRequest};
 use crate::manager::multi_lease::{Backing, CoordinatedSet};
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::manager::{MultiLease, Session};
 use crate::snapshot::Holder;
 use crate::table;
@@ -17,7 +17,7 @@ use crate::types::{FencingToken, Key, Mode, Token};
 
 impl<'m> AcquireAll<'m> {
     #[cold]
-    fn coordinate(&self, patience: Patience) -> Pending<CoordinatedGrant> {
+    fn coordinate(&self, patience: Patience) -> CoordinatedRequest<CoordinatedGrant> {
         let mut request =
             coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
         request.patience = patience;
@@ -31,7 +31,7 @@ impl<'m> AcquireAll<'m> {
             Some(coordinator) => targets.map(|targets| coordinator.acquire_all(targets, request)),
             None => Err(AcquireError::Closed),
         };
-        Pending::new(async move {
+        CoordinatedRequest::new(async move {
             let (holder, tokens) = asking?.await?;
             Ok(CoordinatedGrant { holder, tokens })
         })
@@ -63,7 +63,7 @@ impl<'m> AcquireAll<'m> {
         let keys = targets.into_iter().map(|own| (own, Token::NONE)).collect();
         let call = coordinator.on_keys(KeyOp::Holder, keys);
         let mut leases = vec![];
-        for found in blocking(results(engine, call, self.keys.len(), Wait::Block)) {
+        for found in blocking(results(engine, call, self.keys.len(), WaitForAnswer::Block)) {
             leases.extend(found.map_err(|_| ValidateError::Unanswered)?.leases);
         }
         // The set may have some of its keys. An equal number may also be of another coordinator.
@@ -72,7 +72,10 @@ impl<'m> AcquireAll<'m> {
     }
 
     #[cold]
-    pub(super) async fn try_coordinated(&self, wait: Wait) -> Result<MultiLease<'m>, AcquireError> {
+    pub(super) async fn try_coordinated(
+        &self,
+        wait: WaitForAnswer,
+    ) -> Result<MultiLease<'m>, AcquireError> {
         let pending = self.coordinate(Patience::None);
         let granted = pending.answer(self.engine.get(), wait).await?;
         Ok(self.coordinated_guard(granted))
@@ -81,8 +84,8 @@ impl<'m> AcquireAll<'m> {
     /// Makes the request for the coordinator, unless it is under way.
     #[cold]
     pub(super) fn begin_coordinated(&mut self, patience: Patience) {
-        if let State::NeedsSession = self.state {
-            self.state = State::Coordinated(self.coordinate(patience));
+        if let AcquireAllState::NeedsSession = self.state {
+            self.state = AcquireAllState::Coordinated(self.coordinate(patience));
         }
     }
 
@@ -106,7 +109,7 @@ impl<'m> AcquireAll<'m> {
         context: &Context<'_>,
     ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
         self.begin_coordinated(Patience::Default);
-        let State::Coordinated(pending) = &mut self.state else {
+        let AcquireAllState::Coordinated(pending) = &mut self.state else {
             return Poll::Pending;
         };
         let granted = ready!(pending.poll(context));

@@ -6,7 +6,7 @@ use super::Lease;
 use super::distributed::{Release, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::types::{Tick, Timestamp};
 
 impl<'m> Lease<'m> {
@@ -28,12 +28,12 @@ impl<'m> Lease<'m> {
                 }
             }
         }
-        let mut wait = Wait::Block;
+        let mut wait = WaitForAnswer::Block;
         for (index, release, lease) in asked {
             answers[index] = release.result_now(lease.engine.get(), wait);
             // The other calls have had as much time.
             if answers[index] == Err(ReleaseError::Unanswered) {
-                wait = Wait::Skip;
+                wait = WaitForAnswer::Skip;
             }
         }
     }
@@ -85,7 +85,7 @@ impl<'m> Lease<'m> {
             } else if lease.is_coordinated() {
                 lease
                     .begin_release()
-                    .result_now(lease.engine.get(), Wait::Block)
+                    .result_now(lease.engine.get(), WaitForAnswer::Block)
             } else {
                 lease.release_in_chunk(&mut lease.engine.get().time.now())
             });

@@ -10,7 +10,7 @@ use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, ReleaseFailure};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::coordinated;
-use crate::manager::remote::{Wait, blocking, confirmed_until};
+use crate::manager::remote::{WaitForAnswer, blocking, confirmed_until};
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::table::{Handle, Wide};
@@ -49,7 +49,7 @@ impl Lease<'_> {
 
     /// Makes a call that this node has not [carried out](Self::locally). Returns the tick until
     /// which the lease is safe.
-    async fn ask(&self, op: GuardOp, wait: Wait) -> Result<Tick, RenewError> {
+    async fn ask(&self, op: GuardOp, wait: WaitForAnswer) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let token = self.token();
         if !self.is_coordinated() {
@@ -61,7 +61,7 @@ impl Lease<'_> {
     }
 
     /// Like [`is_live`](Self::is_live), but it may yield for the answer of a coordinator.
-    pub(crate) async fn is_live_with(&self, wait: Wait) -> bool {
+    pub(crate) async fn is_live_with(&self, wait: WaitForAnswer) -> bool {
         let engine = self.engine.get();
         match self.coordinated() {
             Some(guard) => (coordinated::live_until(engine, &guard, wait).await).is_some(),
@@ -75,7 +75,11 @@ impl Lease<'_> {
     pub(super) fn safe_until(&self, here: &dyn Fn() -> Option<Tick>) -> Option<Tick> {
         let engine = self.engine.get();
         if let Some(guard) = self.coordinated() {
-            let until = blocking(coordinated::live_until(engine, &guard, Wait::Block));
+            let until = blocking(coordinated::live_until(
+                engine,
+                &guard,
+                WaitForAnswer::Block,
+            ));
             return until.map(|until| self.tick_of(until));
         }
         let deadline = engine.shards().for_holder(self.key(), here).flatten()?;
@@ -147,11 +151,15 @@ impl Lease<'_> {
     pub(super) fn renew_distributed(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         let until = self
             .renew_here(ttl)
-            .unwrap_or_else(|| blocking(self.renew_remote(ttl, Wait::Block)));
+            .unwrap_or_else(|| blocking(self.renew_remote(ttl, WaitForAnswer::Block)));
         Ok(self.engine.get().time.start_of(until?))
     }
 
-    pub(super) async fn renew_remote(&self, ttl: Duration, wait: Wait) -> Result<Tick, RenewError> {
+    pub(super) async fn renew_remote(
+        &self,
+        ttl: Duration,
+        wait: WaitForAnswer,
+    ) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let token = self.token();
         engine
@@ -168,7 +176,7 @@ impl Lease<'_> {
         self.ask(GuardOp::Renew(ttl), wait).await
     }
 
-    pub(super) async fn downgrade_with(&mut self, wait: Wait) -> Result<(), RenewError> {
+    pub(super) async fn downgrade_with(&mut self, wait: WaitForAnswer) -> Result<(), RenewError> {
         if self.engine.is_closed() {
             return Err(RenewError::Closed);
         }
@@ -236,11 +244,19 @@ impl Release {
 
     /// The [`result`](Self::result), for a caller that does not yield.
     #[inline(never)]
-    pub(super) fn result_now(self, engine: &Engine, wait: Wait) -> Result<(), ReleaseError> {
+    pub(super) fn result_now(
+        self,
+        engine: &Engine,
+        wait: WaitForAnswer,
+    ) -> Result<(), ReleaseError> {
         blocking(self.result(engine, wait))
     }
 
-    pub(super) async fn result(self, engine: &Engine, wait: Wait) -> Result<(), ReleaseError> {
+    pub(super) async fn result(
+        self,
+        engine: &Engine,
+        wait: WaitForAnswer,
+    ) -> Result<(), ReleaseError> {
         match self {
             Self::Done(result) => result,
             Self::Remote(call, token) => {
@@ -264,7 +280,7 @@ pub(super) fn release_slow(
 ) -> Result<(), ReleaseError> {
     if engine.coordinator().is_some() && handle.hold() >= FIRST_GUARD {
         let release = Release::by_coordinator(engine, handle.hold(), token);
-        return release.result_now(engine, Wait::Block);
+        return release.result_now(engine, WaitForAnswer::Block);
     }
     release_local(engine, handle, deadline, key, token)
 }

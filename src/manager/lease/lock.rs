@@ -4,7 +4,7 @@ use super::Lease;
 use super::distributed::unreleased;
 use crate::engine::ReleaseFailure;
 use crate::error::ReleaseError;
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::table::LeaseMiss;
 use crate::types::{Tick, Token};
 
@@ -20,7 +20,9 @@ impl Lease<'_> {
             return self.release_lock(false);
         }
         let release = self.begin_release();
-        release.result(self.engine.get(), Wait::Yield).await
+        release
+            .result(self.engine.get(), WaitForAnswer::Yield)
+            .await
     }
 
     /// Releases the lock unless it was transferred. It may be released already. `dropped` means
@@ -33,7 +35,7 @@ impl Lease<'_> {
             }
             return self
                 .begin_release()
-                .result_now(self.engine.get(), Wait::Block);
+                .result_now(self.engine.get(), WaitForAnswer::Block);
         }
         let name = self.name();
         if std::mem::take(&mut self.token) == Token::NONE || self.engine.is_closed() {

@@ -7,7 +7,7 @@ use crate::engine::seam::GuardOp;
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::durable::Durable;
 use crate::manager::lease::bad_ttl;
-use crate::manager::remote::{Wait, blocking, confirmed_until};
+use crate::manager::remote::{WaitForAnswer, blocking, confirmed_until};
 use crate::manager::{Lost, Session, coordinated};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Tick, Timestamp};
@@ -25,7 +25,7 @@ impl CoordinatedSet<'_> {
     }
 
     pub(super) fn is_live(&self) -> bool {
-        let check = coordinated::live_until(self.engine.get(), &self.holder, Wait::Block);
+        let check = coordinated::live_until(self.engine.get(), &self.holder, WaitForAnswer::Block);
         blocking(check).is_some()
     }
 
@@ -34,7 +34,7 @@ impl CoordinatedSet<'_> {
         &self,
         token: FencingToken,
         ttl: Duration,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         engine
@@ -58,7 +58,7 @@ impl CoordinatedSet<'_> {
     pub(super) async fn release(
         &self,
         token: FencingToken,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<(), ReleaseError> {
         let call = Arc::clone(&self.holder).call(GuardOp::Release);
         let ended = confirmed_until(self.engine.get(), wait, call).await;

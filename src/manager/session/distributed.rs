@@ -9,7 +9,7 @@ use crate::engine::seam::coordination::{Coordination, SessionOp};
 use crate::engine::ticks::BadTtl;
 use crate::error::SessionError;
 use crate::manager::coordinated;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::types::{Tick, Timestamp};
 
 impl Session<'_> {
@@ -45,7 +45,8 @@ impl Session<'_> {
         // time.
         let ttl = self.core.ttl;
         if self.coordinator().is_some() {
-            return blocking(self.prolong(ttl, Wait::Block)).unwrap_or(Err(SessionError::Over));
+            return blocking(self.prolong(ttl, WaitForAnswer::Block))
+                .unwrap_or(Err(SessionError::Over));
         }
         let now = self.engine.get().time.now();
         let wanted = self.wanted(now, ttl).unwrap_or(Err(SessionError::Over))?;
@@ -56,7 +57,7 @@ impl Session<'_> {
     pub(in crate::manager) async fn prolong(
         &self,
         ttl: Duration,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<Result<Timestamp, SessionError>, BadTtl> {
         let now = self.engine.get().time.now();
         Ok(match self.wanted(now, ttl)? {
@@ -71,7 +72,7 @@ impl Session<'_> {
         deadline: Tick,
         now: Timestamp,
         ttl: Duration,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<Timestamp, SessionError> {
         let engine = self.engine.get();
         if let Some(coordinator) = self.coordinator() {

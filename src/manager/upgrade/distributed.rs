@@ -7,20 +7,24 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::Patience;
 use crate::error::{AcquireError, Remedy};
 use crate::manager::Lease;
-use crate::manager::acquire::State;
-use crate::manager::coordinated::{self, Pending};
+use crate::manager::acquire::AcquireState;
+use crate::manager::coordinated::{self, CoordinatedRequest};
 use crate::queue::Acquired;
 use crate::types::Key;
 
 impl Upgrading {
     /// Makes the request for the coordinator.
     #[cold]
-    pub(super) fn coordinate(&self, lease: &Lease<'_>, patience: Patience) -> Pending<Acquired> {
+    pub(super) fn coordinate(
+        &self,
+        lease: &Lease<'_>,
+        patience: Patience,
+    ) -> CoordinatedRequest<Acquired> {
         let token = lease.token();
         let asking = coordinated::check(lease.engine_ref().get(), self.ttl, self.mode)
             .and(lease.coordinated().ok_or(AcquireError::Closed))
             .map(|guard| guard.upgrade(self.mode, self.ttl, patience));
-        Pending::new(async move {
+        CoordinatedRequest::new(async move {
             asking?.await.map_err(|error| match error {
                 AcquireError::Aborted { .. } | AcquireError::Lapsed { .. } => {
                     AcquireError::Lapsed { token }
@@ -49,7 +53,7 @@ impl Upgrading {
             .take()
             .unwrap_or_else(|| self.coordinate(lease, Patience::Default));
         let upgraded = std::task::ready!(self.coordinated.insert(pending).poll(context));
-        self.state = State::Done;
+        self.state = AcquireState::Done;
         Poll::Ready(upgraded.map(|acquired| lease.become_upgraded(&acquired)))
     }
 }

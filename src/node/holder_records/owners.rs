@@ -158,7 +158,7 @@ impl HolderCall<'_> {
 }
 
 impl HolderRecords {
-    /// See [`Records::with_owner`](crate::engine::seam::RecordHost::with_owner).
+    /// See [`RecordHost::with_owner`](crate::engine::seam::RecordHost::with_owner).
     pub(super) fn while_no_coordinator_asks(
         &self,
         engine: &Engine,

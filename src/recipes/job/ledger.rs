@@ -33,13 +33,13 @@ use crate::{FencingToken, Holder, OwnerId};
 const KIND: u64 = 10_u64.pow(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(super) enum LedgerEntry {
     Claim(Date),
     Finished(Date),
     Floor(Date),
 }
 
-impl Entry {
+impl LedgerEntry {
     pub(super) fn owner(self) -> OwnerId {
         OwnerId(match self {
             Self::Claim(date) => KIND + date.0,
@@ -81,7 +81,7 @@ pub(super) struct Ledger {
 /// The changes of the ledger that finish a run.
 #[derive(Debug)]
 pub(super) struct Completion {
-    pub(super) marks: Vec<Entry>,
+    pub(super) marks: Vec<LedgerEntry>,
     /// The marks that are no longer needed once those are there.
     pub(super) covered: Vec<FencingToken>,
 }
@@ -99,13 +99,13 @@ impl Ledger {
                 token: holder.token,
                 remaining: holder.remaining,
             };
-            match Entry::of(holder.owner) {
-                Some(Entry::Claim(date)) => claims.push(line(date)),
-                Some(Entry::Finished(date)) => {
+            match LedgerEntry::of(holder.owner) {
+                Some(LedgerEntry::Claim(date)) => claims.push(line(date)),
+                Some(LedgerEntry::Finished(date)) => {
                     marks.push(line(date));
                     finished.insert(date);
                 }
-                Some(Entry::Floor(date)) => floors.push(line(date)),
+                Some(LedgerEntry::Floor(date)) => floors.push(line(date)),
                 None => {}
             }
         }
@@ -160,11 +160,11 @@ impl Ledger {
         let floor = done.last().copied().unwrap_or(latest[0].minus(1));
         let mut marks = vec![];
         if floor < due {
-            marks.push(Entry::Finished(due));
+            marks.push(LedgerEntry::Finished(due));
         }
         let mut kept = Some(self.floor.token);
         if floor > self.floor() {
-            marks.push(Entry::Floor(floor));
+            marks.push(LedgerEntry::Floor(floor));
             kept = None;
         }
         let floor = floor.max(self.floor());

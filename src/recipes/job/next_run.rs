@@ -6,12 +6,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::ledger::{Entry, Ledger};
+use super::ledger::{Ledger, LedgerEntry};
 use super::schedule::Date;
 use super::{Job, JobError, Run};
 use crate::engine::block_on::block_on;
 use crate::manager::coordinated;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::recipes::keys::try_with;
 use crate::recipes::timer::within;
 use crate::reservation::Authority;
@@ -24,7 +24,7 @@ const RECHECK: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The result of one look at the job.
-enum Found {
+enum JobFinding {
     Run(Box<Run>),
     Nothing(Idle),
 }
@@ -40,9 +40,9 @@ struct Idle {
 impl Job {
     async fn await_run(&self) -> Result<Run, JobError> {
         loop {
-            let idle = match self.look(Wait::Yield).await {
-                Ok(Found::Run(run)) => return Ok(*run),
-                Ok(Found::Nothing(idle)) => idle,
+            let idle = match self.look(WaitForAnswer::Yield).await {
+                Ok(JobFinding::Run(run)) => return Ok(*run),
+                Ok(JobFinding::Nothing(idle)) => idle,
                 Err(JobError::Acquire(error)) if self.may_pass(&error) => Idle {
                     next: None,
                     pause: RETRY_PAUSE,
@@ -65,17 +65,17 @@ impl Job {
         error.remedy() == Remedy::Retry && !has_resigned
     }
 
-    async fn try_run(&self, wait: Wait) -> Result<Run, JobError> {
+    async fn try_run(&self, wait: WaitForAnswer) -> Result<Run, JobError> {
         match self.look(wait).await? {
-            Found::Run(run) => Ok(*run),
-            Found::Nothing(idle) => Err(JobError::NotDue {
+            JobFinding::Run(run) => Ok(*run),
+            JobFinding::Nothing(idle) => Err(JobError::NotDue {
                 next: idle.next.map(Date::time),
             }),
         }
     }
 
     /// Claims a run, if one is free.
-    async fn look(&self, wait: Wait) -> Result<Found, JobError> {
+    async fn look(&self, wait: WaitForAnswer) -> Result<JobFinding, JobError> {
         // Otherwise a bad TTL would show only when the first run is due.
         coordinated::check(self.locks.engine(), self.ttl, Mode::Shared)?;
         self.record_earlier_runs(wait).await?;
@@ -88,17 +88,17 @@ impl Job {
                 Some((free_at, due)) if free_at <= self.locks.now() => due,
                 retry => {
                     let retry_at = retry.map(|(free_at, _)| free_at);
-                    return self.idle(&ledger, now, retry_at).map(Found::Nothing);
+                    return self.idle(&ledger, now, retry_at).map(JobFinding::Nothing);
                 }
             };
-            let owner = Entry::Claim(due).owner();
+            let owner = LedgerEntry::Claim(due).owner();
             let claim = self.locks.acquire(self.key(), owner, self.ttl).shared();
             let claim = try_with(claim.auto_renew(self.time_limit), wait).await?;
             if let Some(ledger) = self.read(wait).await?
                 && ledger.admits(due, claim.token(), self.is_one_at_a_time)
             {
                 let run = Run::new(self, claim.into_owned(), due, &ledger, &latest)?;
-                return Ok(Found::Run(Box::new(run)));
+                return Ok(JobFinding::Run(Box::new(run)));
             }
         }
     }
@@ -227,7 +227,7 @@ impl NextRun {
     /// Those of [`NextRun`], [`JobError::NotDue`], and the errors that a wait would outlast.
     pub fn try_now(self) -> Result<Run, JobError> {
         drop(self.waiting);
-        blocking(self.job.try_run(Wait::Block))
+        blocking(self.job.try_run(WaitForAnswer::Block))
     }
 
     /// Like [`try_now`](Self::try_now), for a task.
@@ -237,7 +237,7 @@ impl NextRun {
     /// Those of that method.
     pub async fn try_async(self) -> Result<Run, JobError> {
         drop(self.waiting);
-        self.job.try_run(Wait::Yield).await
+        self.job.try_run(WaitForAnswer::Yield).await
     }
 
     fn block(self, deadline: Option<Instant>) -> Result<Run, JobError> {

@@ -8,7 +8,7 @@ use scopeguard::ScopeGuard;
 use super::ledger::{Completion, Ledger};
 use super::schedule::Date;
 use super::{Job, JobError, Lifetime};
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 use crate::recipes::keys::MARK_ATTEMPTS;
 use crate::{AcquireError, FencingToken, Lease, Lost, ReleaseError};
 
@@ -22,7 +22,7 @@ use crate::{AcquireError, FencingToken, Lease, Lost, ReleaseError};
 #[must_use = "dropping a run gives it up; call `finish` when its work is done"]
 pub struct Run {
     /// Before the claim. Its end wakes the clones of the job, which must not retry at once.
-    attempt: Attempt,
+    attempt: RunAttempt,
     claim: Lease<'static>,
     completion: Completion,
     lifetime: Lifetime,
@@ -31,12 +31,12 @@ pub struct Run {
 
 /// Leaves the run to other machines for a TTL when it is dropped. Otherwise a run that fails would
 /// be retried without a pause.
-struct Attempt {
+struct RunAttempt {
     job: Job,
     due: Date,
 }
 
-impl Drop for Attempt {
+impl Drop for RunAttempt {
     fn drop(&mut self) {
         let job = &self.job;
         let free_at = job.locks.now().saturating_add(job.ttl);
@@ -65,7 +65,7 @@ impl Run {
             lifetime: job.lifetime_of_marks()?,
             completion: ledger.completion(due, latest),
             claim,
-            attempt: Attempt {
+            attempt: RunAttempt {
                 job: job.clone(),
                 due,
             },
@@ -110,7 +110,7 @@ impl Run {
     ///
     /// [`JobError::Lapsed`] and [`JobError::Unrecorded`]. After both, go on with the next run.
     pub fn finish(self) -> Result<(), JobError> {
-        blocking(self.finish_with(Wait::Block))
+        blocking(self.finish_with(WaitForAnswer::Block))
     }
 
     /// Like [`finish`](Self::finish), for a task.
@@ -124,10 +124,10 @@ impl Run {
     /// If it is dropped after its first poll, the job goes on as after
     /// [`Unrecorded`](JobError::Unrecorded).
     pub async fn finish_async(self) -> Result<(), JobError> {
-        self.finish_with(Wait::Yield).await
+        self.finish_with(WaitForAnswer::Yield).await
     }
 
-    async fn finish_with(self, wait: Wait) -> Result<(), JobError> {
+    async fn finish_with(self, wait: WaitForAnswer) -> Result<(), JobError> {
         let token = self.token();
         let done = Done {
             claim: self.claim,
@@ -137,7 +137,7 @@ impl Run {
         let recorded = self.attempt.job.record(done, wait).await;
         let claim = recorded.map_err(JobError::Unrecorded)?;
         let released = match wait {
-            Wait::Yield => claim.release_async().await,
+            WaitForAnswer::Yield => claim.release_async().await,
             _ => claim.release(),
         };
         match released {
@@ -151,7 +151,11 @@ impl Run {
 impl Job {
     /// Adds the marks of a run, and returns its claim. If that fails or is cancelled, the job
     /// keeps the run for its next call.
-    async fn record(&self, done: Done, wait: Wait) -> Result<Lease<'static>, AcquireError> {
+    async fn record(
+        &self,
+        done: Done,
+        wait: WaitForAnswer,
+    ) -> Result<Lease<'static>, AcquireError> {
         let mut done = scopeguard::guard(done, |done| self.memory.lock().unrecorded.push(done));
         let mut retries = 1..MARK_ATTEMPTS;
         while let Some(&mark) = done.completion.marks.last() {
@@ -169,7 +173,10 @@ impl Job {
         Ok(done.claim)
     }
 
-    pub(super) async fn record_earlier_runs(&self, wait: Wait) -> Result<(), AcquireError> {
+    pub(super) async fn record_earlier_runs(
+        &self,
+        wait: WaitForAnswer,
+    ) -> Result<(), AcquireError> {
         let next = || self.memory.lock().unrecorded.pop();
         while let Some(done) = next() {
             drop(self.record(done, wait).await?);

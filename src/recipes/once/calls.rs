@@ -11,7 +11,7 @@ use super::marks::Codec;
 use super::outcomes::Outcomes;
 use super::{KEPT, Once, OnceError};
 use crate::engine::block_on::block_on;
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::{AcquireError, Lease, LockManager};
 
 /// # Name and options
@@ -188,7 +188,7 @@ impl<T: Clone> Once<T> {
         operation: impl FnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         // It never has to be polled again, since it blocks where it waits.
-        let run = self.run_with(key, Wait::Block, async |lease| operation(lease));
+        let run = self.run_with(key, WaitForAnswer::Block, async |lease| operation(lease));
         let outcome = block_on(run, None, None);
         outcome.unwrap_or(Err(OnceError::Acquire(AcquireError::TimedOut)))
     }
@@ -206,7 +206,7 @@ impl<T: Clone> Once<T> {
         key: &str,
         operation: impl AsyncFnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
-        self.run_with(key, Wait::Yield, operation).await
+        self.run_with(key, WaitForAnswer::Yield, operation).await
     }
 
     /// Returns the outcome that this value and its clones have for that key, unless it has another

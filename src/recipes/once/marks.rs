@@ -22,7 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use parking_lot::Mutex;
 
 use super::{Once, OnceError};
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 use crate::recipes::keys::{MARK_ATTEMPTS, RecipeKey, all_holders_of, try_to_keep};
 use crate::{AcquireError, FencingToken, Key, Lease, OwnerId, Timestamp, Value};
 
@@ -146,7 +146,7 @@ impl<T> Once<T> {
     pub(super) async fn read_mark(
         &self,
         key: &RecipeKey,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> Result<Option<Mark>, AcquireError> {
         let now = self.locks.now();
         if let Some(mark) = self.marks().and_then(|own| own.lock().get(key.key, now)) {
@@ -166,7 +166,7 @@ impl<T> Once<T> {
         key: &RecipeKey,
         mark: Mark,
         turn: &Lease<'_>,
-        wait: Wait,
+        wait: WaitForAnswer,
     ) -> bool {
         if self.kept.is_zero() {
             return true;

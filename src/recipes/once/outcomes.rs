@@ -205,14 +205,14 @@ impl<T> Drop for Call<'_, T> {
 }
 
 /// An operation that runs. If this is dropped before it has finished, it has failed.
-pub(super) struct Run<'o, T> {
+pub(super) struct OnceRun<'o, T> {
     once: &'o Once<T>,
     key: Key,
     token: FencingToken,
     began: Timestamp,
 }
 
-impl<'o, T: Clone> Run<'o, T> {
+impl<'o, T: Clone> OnceRun<'o, T> {
     /// Begins a run; `None` if the key has a success, or if a higher token has come first.
     pub(super) fn begin<E>(
         call: &Call<'o, T>,
@@ -291,7 +291,7 @@ impl<'o, T: Clone> Run<'o, T> {
     }
 }
 
-impl<T> Drop for Run<'_, T> {
+impl<T> Drop for OnceRun<'_, T> {
     fn drop(&mut self) {
         let until = self.once.locks.now().saturating_add(self.once.kept);
         let waiter = self.once.outcomes.lock().end(self.key, self.token, until);

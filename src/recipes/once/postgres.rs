@@ -25,7 +25,7 @@ use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "postgres")]
 use crate::Lease;
 #[cfg(feature = "postgres")]
-use crate::manager::remote::Wait;
+use crate::manager::remote::WaitForAnswer;
 #[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::borrowed::{PROBED, probed};
 #[cfg(feature = "postgres")]
@@ -147,7 +147,7 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         let mut new_turns = 0..NEW_TURNS;
         loop {
             let lease = self
-                .turn(self.key(key).key, Wait::Yield)
+                .turn(self.key(key).key, WaitForAnswer::Yield)
                 .await
                 .map_err(OnceError::Acquire)?;
             // At a higher level, the outcome of another process could not be read in the same

@@ -22,7 +22,7 @@ use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "sqlite")]
 use crate::Lease;
 #[cfg(feature = "sqlite")]
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::{WaitForAnswer, blocking};
 
 /// The table.
 pub const CREATE_TABLE: &str = "\
@@ -129,7 +129,7 @@ impl<T: FromSql + ToSql> Once<T> {
         }
         let mut new_turns = 0..NEW_TURNS;
         loop {
-            let lease = blocking(self.turn(self.key(key).key, Wait::Block));
+            let lease = blocking(self.turn(self.key(key).key, WaitForAnswer::Block));
             let lease = lease.map_err(OnceError::Acquire)?;
             if let Some(outcome) = self.find(connection, key)? {
                 return Ok(outcome);

@@ -27,7 +27,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::round::{Answers, Grant, Timer, deadline, grace};
+use super::round::{Answers, Grant, RoundTimer, deadline, grace};
 use super::{Asking, Claim, Node, NodeError, Quorum, QuorumError};
 use crate::FencingToken;
 use crate::clock::Suspension;
@@ -151,7 +151,7 @@ impl<N: Node> QuorumLease<N> {
             return Err(QuorumError::Lost);
         }
         let majority = self.quorum.majority();
-        let renewal = Renewal {
+        let renewal = QuorumRenewal {
             timer: &self.quorum.timer,
             token: self.token,
             began: Instant::now(),
@@ -242,15 +242,15 @@ enum Part {
 }
 
 /// The common arguments of the requests of one renewal.
-struct Renewal<'t> {
-    timer: &'t Timer,
+struct QuorumRenewal<'t> {
+    timer: &'t RoundTimer,
     token: FencingToken,
     began: Instant,
     until: Instant,
     suspension: Suspension,
 }
 
-impl Renewal<'_> {
+impl QuorumRenewal<'_> {
     /// Extends the node's lease or acquires a new one, and returns its token. `part` is right at
     /// each `await`, since the future may be dropped there.
     async fn prolong(

@@ -55,14 +55,14 @@ pub(super) fn grace(until: Instant) -> Duration {
 
 /// Timeouts that need no async runtime: each is the expiry of a lease in a private manager.
 #[derive(Debug, Default)]
-pub(super) struct Timer {
+pub(super) struct RoundTimer {
     /// Built, with its thread, when a node first fails to answer at once. A panic can't leave it
     /// inconsistent.
     locks: AssertUnwindSafe<OnceLock<Option<(Process, LockManager)>>>,
     next_key: AtomicU64,
 }
 
-impl Timer {
+impl RoundTimer {
     /// Resolves to `true` at that time. Resolves to `false` at once if it can't wait, as in a
     /// forked child.
     pub(super) async fn sleep_until(&self, end: Instant) -> bool {

@@ -122,7 +122,7 @@ async fn load(
     let mut pause = POLL_INTERVALS.0;
     let former = loop {
         let head = journal.read_head().await?;
-        let holder = node.shard(number as u32).holder(LEASE).ok();
+        let holder = node.local_holder(node.shard(number as u32).key(LEASE)).ok();
         let Some(holder) = holder.filter(|_| node.term_left().is_some_and(|left| !left.is_zero()))
         else {
             return Ok(None);

@@ -45,7 +45,7 @@ pub(super) fn set(call: &mut CommandCall<'_>) -> CommandResult {
                     view.touch(name);
                 }
                 ttl if options.if_free => {
-                    _ = view.grant(name, value, ttl, RecordKind::Exclusive)?
+                    _ = view.grant(name, value, ttl, RecordKind::Exclusive)?;
                 }
                 _ if options.keeps_ttl => view.overwrite(name, value)?,
                 ttl => view.replace(&[[name, value]], ttl)?,

@@ -354,7 +354,7 @@ impl<'a> Matcher<'a> {
             let next = self.text.get(choice.end);
             match &self.items[choice.item] {
                 PatternItem::Lazy(set) if next.is_some_and(|&byte| set.contains(byte)) => {
-                    choice.end += 1
+                    choice.end += 1;
                 }
                 PatternItem::Greedy { .. } if choice.end > choice.shortest => choice.end -= 1,
                 _ => {

@@ -22,12 +22,12 @@ use crate::table::Due;
 use crate::types::{Key, OwnerId, Tick, Timestamp};
 
 /// See the head of this file.
-struct Renewal {
+struct TransactionRenewal {
     engine: Weak<Engine>,
     core: Arc<TransactionCore>,
 }
 
-impl Wake for Renewal {
+impl Wake for TransactionRenewal {
     fn wake(self: Arc<Self>) {
         if let Some(engine) = self.engine.upgrade().filter(|engine| !engine.is_closed()) {
             engine.transactions().maintain(&self.core);
@@ -175,7 +175,7 @@ impl TransactionHandler<'_> {
     pub(crate) fn timer_fired(self, thread: &mut ThreadState, owner: OwnerId, id: u64) {
         if let Some(core) = self.engine.transactions.get(owner, id) {
             let engine = self.engine.weak_share();
-            let renewal = Arc::new(Renewal { engine, core });
+            let renewal = Arc::new(TransactionRenewal { engine, core });
             thread.wakes.push(Waker::from(renewal));
         }
     }

@@ -2,11 +2,11 @@
 
 use std::task::{Context, Poll};
 
-use super::{Answer, InSpace, LockRequest, Stage, Target};
+use super::{Answer, InSpace, LockRequest, LockRequestStage, Target};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{self, Detail, Patience, RangeInSpace, TargetPlace};
 use crate::error::AcquireError;
-use crate::manager::coordinated::{self, Pending};
+use crate::manager::coordinated::{self, CoordinatedRequest};
 use crate::sync::Arc;
 use crate::table::Given;
 use crate::types::{FencingToken, Key, Mode};
@@ -15,7 +15,7 @@ impl LockRequest<'_> {
     /// Makes the request for the coordinator.
     #[cold]
     #[inline(never)]
-    pub(super) fn coordinate(&self, patience: Patience) -> Pending<FencingToken> {
+    pub(super) fn coordinate(&self, patience: Patience) -> CoordinatedRequest<FencingToken> {
         let engine = self.engine;
         let key = self.key;
         let mode = self.mode;
@@ -32,7 +32,7 @@ impl LockRequest<'_> {
             .coordinated()
             .cloned()
             .ok_or(AcquireError::Closed);
-        Pending::new(async move {
+        CoordinatedRequest::new(async move {
             let mut tokens = holder?.lock(vec![(target?, mode)], patience).await?;
             tokens.pop().ok_or(AcquireError::Unanswered)
         })
@@ -42,13 +42,13 @@ impl LockRequest<'_> {
     #[inline(never)]
     pub(super) fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
         if self.is_new() {
-            *self.stage = Stage::Coordinated(self.coordinate(Patience::Default));
+            *self.stage = LockRequestStage::Coordinated(self.coordinate(Patience::Default));
         }
-        let Stage::Coordinated(pending) = &mut *self.stage else {
+        let LockRequestStage::Coordinated(pending) = &mut *self.stage else {
             return Poll::Pending;
         };
         let answer = std::task::ready!(pending.poll(context));
-        *self.stage = Stage::Done;
+        *self.stage = LockRequestStage::Done;
         Poll::Ready(answer)
     }
 }

@@ -38,12 +38,12 @@ fn of_identities(secret: u128, bytes: &[u8]) -> Option<Hash128> {
 
 #[inline(never)]
 fn hash_16(secret: u128, only: u128) -> Hash128 {
-    State::new(secret).absorb_both(only).finish(16, 0)
+    SipState::new(secret).absorb_both(only).finish(16, 0)
 }
 
 #[inline(never)]
 fn hash_32(secret: u128, first: u128, second: u128) -> Hash128 {
-    State::new(secret)
+    SipState::new(secret)
         .absorb_both(first)
         .absorb_both(second)
         .finish(32, 0)
@@ -65,7 +65,7 @@ pub(super) fn hash_any(bytes: &[u8], secret: &u128) -> Hash128 {
     };
     words
         .iter()
-        .fold(State::new(*secret), |state, &word| {
+        .fold(SipState::new(*secret), |state, &word| {
             state.absorb(u64::from_le_bytes(word))
         })
         .finish(bytes.len(), rest)
@@ -73,9 +73,9 @@ pub(super) fn hash_any(bytes: &[u8], secret: &u128) -> Hash128 {
 
 /// The words `v0` to `v3` of the paper.
 #[derive(Clone, Copy)]
-struct State([u64; 4]);
+struct SipState([u64; 4]);
 
-impl State {
+impl SipState {
     #[inline]
     fn new(secret: u128) -> Self {
         let k0 = secret as u64;

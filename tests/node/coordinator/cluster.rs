@@ -136,7 +136,9 @@ fn a_member_replaces_a_lease_of_its_own_shard_durably() {
     let term = TTL / 6;
     let members = members(true, term);
     let node = members[0].node();
-    let key = (0..1000_u64).find(|key| node.holder(key).is_ok()).unwrap();
+    let key = (0..1000_u64)
+        .find(|key| node.local_holder(key).is_ok())
+        .unwrap();
     let lease = node.replace(key, 1, TTL).unwrap();
     assert!(lease.deadline() > node.now().saturating_add(2 * term));
 }

@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use tenure::{AcquireError, LockManager, Loss, RenewError, RevokeError, ValidateError};
+use tenure::{AcquireError, Loss, RenewError, RevokeError, ValidateError};
 
-use crate::coordinator::world::{CALL_TIMEOUT, STEP, TTL, World, poll};
+use crate::coordinator::world::{CALL_TIMEOUT, STEP, TTL, World, poll, span};
 
 /// It is in shard 1.
 const KEY: &str = "k: a key with a name of forty bytes ....";
@@ -14,10 +14,12 @@ const KEY: &str = "k: a key with a name of forty bytes ....";
 fn a_client_finds_the_holder_of_a_key() {
     let world = World::instant();
     let lease = world.nodes[0].try_acquire(KEY, 7, TTL).unwrap();
-    let locks: &LockManager = world.client();
+    let locks = world.client();
     assert_eq!(locks.holder(KEY).unwrap().unwrap().token, lease.token());
+    let in_shard = locks.shard(span(1)).holder(KEY).unwrap();
+    assert_eq!(in_shard.unwrap().token, lease.token());
     assert_eq!(locks.holders(KEY).unwrap()[0].owner.0, 7);
-    world.client().holder(KEY).unwrap_err();
+    world.client().local_holder(KEY).unwrap_err();
 
     let mut waiting = locks.acquire(KEY, 8, TTL);
     assert!(poll(pin!(&mut waiting)).is_pending());

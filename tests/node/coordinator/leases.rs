@@ -65,7 +65,7 @@ fn a_grant_and_a_renewal_survive_a_failover() {
     world.run(lease.release_async()).unwrap();
     world.relocate(1, 1);
     world.settle();
-    assert_eq!(world.nodes[1].holder("k"), Ok(None));
+    assert_eq!(world.nodes[1].local_holder("k"), Ok(None));
 }
 
 #[test]

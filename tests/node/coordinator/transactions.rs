@@ -35,7 +35,11 @@ fn ten_keys_take_three_requests_to_each_node() {
             let tokens = world.run(transaction.lock_all(rows(10))).unwrap();
             for (row, (key, _)) in rows(10).enumerate() {
                 assert_eq!(
-                    world.nodes[row % 3].holder(key).unwrap().unwrap().token,
+                    world.nodes[row % 3]
+                        .local_holder(key)
+                        .unwrap()
+                        .unwrap()
+                        .token,
                     tokens[row]
                 );
             }

@@ -54,7 +54,7 @@ fn a_lease_guard_ends_and_its_lease_lives_on_by_token() {
         assert_eq!(there.len(), 2);
         there.renew(LONG_NAME, token, 2 * TTL).unwrap();
         clock.advance(TTL + SECOND);
-        assert_eq!(there.holder("dropped"), Ok(None));
+        assert_eq!(there.local_holder("dropped"), Ok(None));
         assert_eq!(there.release(LONG_NAME, token), Ok(()));
     }
 }
@@ -233,7 +233,10 @@ fn a_blocking_replace_on_a_leader_returns_a_lease_that_is_durable() {
     });
     replicas[1].elected(1);
     settle(&replicas);
-    assert_eq!(new.holder("a").unwrap().map(|own| own.token), Some(token));
+    assert_eq!(
+        new.local_holder("a").unwrap().map(|own| own.token),
+        Some(token)
+    );
 }
 
 #[test]

@@ -218,7 +218,7 @@ fn an_export_of_format_3_is_read() {
     let export = Export::from_bytes(include_bytes!("format-3.export")).unwrap();
     node.import(&export, 20).unwrap();
     let held = ["a", "b", "c", "d", "e", LONG_NAME].map(|key| {
-        let holder = node.holder(key).unwrap();
+        let holder = node.local_holder(key).unwrap();
         holder.map(|holder| (holder.owner.0, holder.mode))
     });
     let expected = [

@@ -36,7 +36,10 @@ fn a_frozen_shard_refuses_grants_and_calls_by_token_and_thaws_as_it_was() {
         shard.lift_delay("kept"),
         Err(LiftError::NotServed { state, epoch })
     );
-    assert_eq!(shard.holder("a").map_err(|error| error.state), Err(state));
+    assert_eq!(
+        shard.holder("a"),
+        Err(ValidateError::NotServed { state, epoch })
+    );
     let refused = Err(not_served(state, epoch));
     assert_eq!(reader.upgrade(TTL).wait(), refused);
     assert_eq!(shard.replace("a", 2, TTL).map(drop), refused);

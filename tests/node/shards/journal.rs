@@ -206,10 +206,10 @@ fn each_change_of_a_lease_reaches_the_followers() {
             let lease = group[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
             group.commit(0);
             change(&group[0], lease);
-            let before = group[0].holders(LONG_NAME).unwrap();
+            let before = group[0].local_holders(LONG_NAME).unwrap();
             assert_eq!(group.commit(0).len(), 1, "{name}");
             group.take_over(1);
-            assert_eq!(group[1].holders(LONG_NAME).unwrap(), before, "{name}");
+            assert_eq!(group[1].local_holders(LONG_NAME).unwrap(), before, "{name}");
         }
     }
 }

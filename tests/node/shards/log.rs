@@ -173,7 +173,7 @@ impl Logs {
     /// The hosts on which the key's shard is open.
     fn servers(&self, key: &str) -> Vec<usize> {
         (0..4)
-            .filter(|&at| self.node(at).holder(key).is_ok())
+            .filter(|&at| self.node(at).local_holder(key).is_ok())
             .collect()
     }
 

@@ -213,7 +213,7 @@ fn a_name_is_not_granted_beside_another_with_the_same_key() {
         }
         assert!(share(FIRST).wait().is_ok());
         drop(crowd);
-        node.holders(FIRST).unwrap();
+        node.local_holders(FIRST).unwrap();
         assert!(node.try_acquire(Colliding(ELSEWHERE), 1, TTL).is_err());
         let lease = node.try_acquire(Colliding(SERVED), 1, TTL);
         assert_eq!(

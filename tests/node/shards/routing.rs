@@ -38,7 +38,10 @@ fn a_handle_refuses_the_keys_of_other_shards() {
         let refused = node.shard(1 - slot).try_acquire(key, 1, TTL).map(drop);
         assert_eq!(refused, Err(not_served(ShardState::Unrouted, 0)));
         let lease = node.shard(slot).try_acquire(key, 1, TTL).unwrap();
-        assert_eq!(node.holder(key).unwrap().unwrap().token, lease.token());
+        assert_eq!(
+            node.local_holder(key).unwrap().unwrap().token,
+            lease.token()
+        );
     }
 }
 

@@ -121,7 +121,7 @@ fn a_node_calls_no_range_or_position_free_that_another_node_may_have() {
     let node = node(Routing::Ranges, &ManualClock::new());
     node.open(hundreds(0, 1), 1).unwrap();
     let space = node.space("index");
-    let state = |key| node.holder(key).map_err(|refusal| refusal.state);
+    let state = |key| node.local_holder(key).map_err(|refusal| refusal.state);
     assert_eq!(state(space.key(50..=50)), Ok(None));
     assert_eq!(state(space.key(150..=150)), Err(ShardState::Closed));
     assert_eq!(state(space.key(150..160)), Err(ShardState::Unrouted));

@@ -259,23 +259,29 @@ fn no_query_calls_a_key_free_while_its_term_has_lapsed() {
         let free = [shard.key("free"), space.key(20..29), space.key(30..=30)];
         clock.advance(TERM);
         for key in held.into_iter().chain(free) {
-            let refusal = node.holder(key).unwrap_err();
+            let refusal = node.local_holder(key).unwrap_err();
             assert_eq!(
                 (refusal.state, refusal.remedy()),
                 (ShardState::Open, Remedy::Retry)
             );
             assert!(refusal.to_string().contains("lapsed"));
-            assert_eq!(node.holders(key), Err(refusal));
+            assert_eq!(node.local_holders(key), Err(refusal));
         }
         assert_eq!(node.revoke(free[0]).unwrap_err().remedy(), Remedy::Retry);
         for key in held {
-            let refusal = node.holder(key).unwrap_err().into();
-            assert_eq!(LockManager::holder(&node, key), Err(refusal));
-            assert_eq!(LockManager::holders(&node, key), Err(refusal));
+            let refusal = node.local_holder(key).unwrap_err().into();
+            assert_eq!(node.holder(key), Err(refusal));
+            assert_eq!(node.holders(key), Err(refusal));
         }
         assert_eq!(node.iter().count(), 2);
         renew(&node);
-        assert!(held.iter().all(|key| node.holder(key).unwrap().is_some()));
-        assert!(free.iter().all(|key| node.holder(key).unwrap().is_none()));
+        assert!(
+            held.iter()
+                .all(|key| node.local_holder(key).unwrap().is_some())
+        );
+        assert!(
+            free.iter()
+                .all(|key| node.local_holder(key).unwrap().is_none())
+        );
     }
 }

@@ -173,7 +173,7 @@ fn a_log_of_format_1_opens() {
     for entries in [once, with_duplicates] {
         let clock = ManualClock::new();
         let (node, replica) = open(&clock, &entries).unwrap();
-        let mode = |key| node.holder(key).unwrap().map(|holder| holder.mode);
+        let mode = |key| node.local_holder(key).unwrap().map(|holder| holder.mode);
         assert_eq!(
             [LONG_NAME, "released", "entered twice", "in session", "row"].map(mode),
             [

@@ -378,9 +378,14 @@ impl World<'_> {
             let answer = probe.try_lock_bytes(&space, KEYS[position], mode);
             return matches!(answer, Err(AcquireError::Held { .. }));
         }
-        node.holders(KEYS[position]).unwrap().iter().any(|held| {
-            held.owner.0 == OWNER && held.token >= token && (is_shared || held.mode == lock.mode)
-        })
+        node.local_holders(KEYS[position])
+            .unwrap()
+            .iter()
+            .any(|held| {
+                held.owner.0 == OWNER
+                    && held.token >= token
+                    && (is_shared || held.mode == lock.mode)
+            })
     }
 
     fn check(&self) {

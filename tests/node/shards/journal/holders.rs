@@ -183,9 +183,9 @@ fn each_further_lock_of_a_large_transaction_takes_a_short_delta_with_its_step() 
     }
     group.take_over(1);
     for (key, savepoint) in savepoints.into_iter().rev() {
-        assert!(group[1].holder(key).unwrap().is_some());
+        assert!(group[1].local_holder(key).unwrap().is_some());
         transaction.rollback_to(savepoint);
-        assert_eq!(group[1].holder(key), Ok(None));
+        assert_eq!(group[1].local_holder(key), Ok(None));
         group.commit(1);
     }
 }
@@ -309,8 +309,8 @@ fn the_intention_locks_of_a_busy_table_and_their_ends_reach_the_next_leader() {
             group.commit(0);
             assert_eq!(group.counts(), [crowd.len(); 3]);
         }
-        let before = group[0].holders(LONG_NAME).unwrap();
+        let before = group[0].local_holders(LONG_NAME).unwrap();
         group.take_over(1);
-        assert_eq!(group[1].holders(LONG_NAME).unwrap(), before);
+        assert_eq!(group[1].local_holders(LONG_NAME).unwrap(), before);
     }
 }

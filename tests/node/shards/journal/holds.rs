@@ -32,9 +32,9 @@ fn the_guard_of_a_hold_that_has_not_committed_changes_no_other() {
             group.take_over(next);
             let _waiter = has_waiter
                 .then(|| Task::pending(group[next].acquire(LONG_NAME, 2, TTL).into_future()));
-            let before = group[next].holder(LONG_NAME).unwrap();
+            let before = group[next].local_holder(LONG_NAME).unwrap();
             call(inner);
-            assert_eq!(group[next].holder(LONG_NAME).unwrap(), before);
+            assert_eq!(group[next].local_holder(LONG_NAME).unwrap(), before);
             group[next].release(LONG_NAME, outer.detach()).unwrap();
         }
     }
@@ -119,7 +119,7 @@ fn a_session_enters_its_lease_again_on_the_next_leader() {
             group.route(Route::Nowhere);
             group.pass(31, || ());
         }
-        assert_eq!(group[2].holder(LONG_NAME), Ok(None));
+        assert_eq!(group[2].local_holder(LONG_NAME), Ok(None));
     }
 }
 

@@ -70,7 +70,7 @@ fn the_next_leader_has_the_same_sharers() {
         let _left = work(&group, seed, 20 + 10 * seed);
         let holders = |at: usize| -> Vec<_> {
             (0..KEYS)
-                .map(|number| group[at].holders(key(number)).unwrap())
+                .map(|number| group[at].local_holders(key(number)).unwrap())
                 .collect()
         };
         let before = holders(0);

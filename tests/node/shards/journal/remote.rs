@@ -8,7 +8,7 @@ fn lock(transaction: &mut Transaction<'_>) -> FencingToken {
 }
 
 fn mode(node: &Node) -> Option<Mode> {
-    Some(node.holder(LONG_NAME).unwrap()?.mode)
+    Some(node.local_holder(LONG_NAME).unwrap()?.mode)
 }
 
 /// Sends a call to a follower, and its retry to the leader.
@@ -194,7 +194,7 @@ fn a_request_that_is_retried_after_its_grant_was_lost_is_no_loss() {
             let mut transaction = group.begin(1);
             group.route(Route::OneWay);
             let mut request = Task::pending(transaction.lock(LONG_NAME, Mode::Exclusive));
-            let lost = group[0].holder(LONG_NAME).unwrap().unwrap().token;
+            let lost = group[0].local_holder(LONG_NAME).unwrap().unwrap().token;
             group.hurry(0);
             assert!(!is_cut || group.cut(0).is_some());
             for &leader in leaders {

@@ -81,7 +81,7 @@ fn a_planned_move_keeps_the_end_of_a_transaction_that_no_delta_has_had() {
     group.run(group.leading().hand_over()).unwrap();
     group.take_over(1);
     group.deliver(&late);
-    assert_eq!(group[1].holder("a"), Ok(None));
+    assert_eq!(group[1].local_holder("a"), Ok(None));
     group.route(Route::Leader);
     assert_eq!(group.finish(&mut commit), Ok(()));
 }

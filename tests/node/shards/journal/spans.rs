@@ -15,7 +15,7 @@ fn both_halves_of_a_split_remember_a_rollback() {
         group.move_to(&half, 0, 1);
         group.logs[1].take_over(1);
         group.deliver(&[late]);
-        assert_eq!(group[1].holder(key), Ok(None));
+        assert_eq!(group[1].local_holder(key), Ok(None));
     }
 }
 

@@ -54,7 +54,9 @@ fn at_rest_a_follower_has_the_locks_of_its_leader() {
             commit();
             lead_alone(&replicas[1]);
             for key in (0..KEYS).map(name) {
-                let [ours, theirs] = nodes.each_ref().map(|node| node.holders(&key).unwrap());
+                let [ours, theirs] = nodes
+                    .each_ref()
+                    .map(|node| node.local_holders(&key).unwrap());
                 assert_eq!(ours.len(), theirs.len(), "{key}");
                 for (ours, theirs) in ours.iter().zip(theirs) {
                     assert_eq!(

@@ -87,7 +87,7 @@ fn commit_unseen_grant<R>(subject: Subject, group: &Group, request: impl FnOnce(
     group.apply(cuts.try_recv().unwrap().unwrap().bytes());
     group.take_over(1);
     drop(first);
-    let lock = group[1].holders(subject.key(&group[1])).unwrap();
+    let lock = group[1].local_holders(subject.key(&group[1])).unwrap();
     for holder in lock.iter().filter(|holder| holder.owner.0 == 3) {
         group[1].release(holder.key, holder.token).unwrap();
     }
@@ -102,7 +102,7 @@ fn the_next_leader_gives_an_unseen_grant_to_its_retry_and_frees_it_at_the_abort(
             let mut transaction = group.begin(1);
             let lock = subject.lock(&group.client, &mut transaction, Mode::Shared);
             let mut request = commit_unseen_grant(subject, group, || Task::pending(lock));
-            let holders = group[1].holders(subject.key(&group[1])).unwrap();
+            let holders = group[1].local_holders(subject.key(&group[1])).unwrap();
             assert_eq!(holders.len(), 1);
             if is_retried {
                 assert_eq!(group.finish(&mut request), Ok(holders[0].token));

@@ -86,10 +86,10 @@ impl Logs {
     #[track_caller]
     fn assert_replicated(&mut self) {
         self.settle();
-        let holders = self.node(0).holders(KEY).unwrap();
+        let holders = self.node(0).local_holders(KEY).unwrap();
         self.restart_from_snapshot(1);
         self.elect(1);
-        assert_eq!(self.node(1).holders(KEY).unwrap(), holders);
+        assert_eq!(self.node(1).local_holders(KEY).unwrap(), holders);
     }
 }
 
@@ -126,7 +126,7 @@ fn a_transaction_logs_no_other_holder_of_its_table() {
                 _ => assert_eq!(client.run(logs, transaction.unlock_async(KEY)), Ok(true)),
             }
             client.deliver(logs, true);
-            let holders = logs.node(0).holders(KEY).unwrap();
+            let holders = logs.node(0).local_holders(KEY).unwrap();
             assert!(holders.iter().all(|holder| holder.owner != 1.into()));
         });
     }

@@ -251,7 +251,7 @@ fn a_log_of_a_bare_journal_needs_its_last_epoch_and_shuts_that_journal_out() {
     logs.entries[0].push(uncommitted);
     logs.settle();
     assert!(epoch_of(hold(&node, "alice", 2, HOUR)) > 9, "I2");
-    let token = node.holder(KEY).unwrap().unwrap().token;
+    let token = node.local_holder(KEY).unwrap().unwrap().token;
     assert_eq!(epoch_of(token), 3);
     logs.assert_kept(1, token);
 }

@@ -46,7 +46,7 @@ fn hold_by_a_coordinator(logs: &mut Logs) {
 }
 
 fn is_free(node: &Node) -> bool {
-    assert!(node.holder(KEY).is_ok(), "the key is served");
+    assert!(node.local_holder(KEY).is_ok(), "the key is served");
     node.try_acquire(KEY, 2, TTL).is_ok()
 }
 

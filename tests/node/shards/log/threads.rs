@@ -42,7 +42,7 @@ fn locks_exclude_each_other_while_proposals_are_lost_and_shards_move() {
             Err(ReleaseError::NotServed { .. })
         ) && node.flush(node.span_of(KEY).unwrap()).wait().is_ok()
             && node
-                .holder(KEY)
+                .local_holder(KEY)
                 .is_ok_and(|holder| holder.is_none_or(|own| own.token != token))
     };
     let work = |node: &Node| {

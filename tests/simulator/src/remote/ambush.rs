@@ -149,7 +149,7 @@ impl<L: Log> World<L> {
             let holders = self.hosts[node]
                 .server
                 .node
-                .holders(row)
+                .local_holders(row)
                 .unwrap_or_default();
             holders
                 .iter()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tenure::node::cluster::{Cluster, ClusterBuilder, Memory, Store};
-use tenure::{AcquireError, Lease, LockManager, Mode};
+use tenure::{AcquireError, Lease, Mode};
 
 use super::switch::Switch;
 use super::{Fixture, LONG, SLOTS, coordinator, done, eventually, loads};
@@ -53,7 +53,7 @@ fn count_locks(members: &[&Cluster]) -> usize {
 }
 
 fn are_free(member: &Cluster, count: u64) -> bool {
-    (0..count).all(|key| LockManager::holder(member.node(), key) == Ok(None))
+    (0..count).all(|key| member.node().holder(key) == Ok(None))
 }
 
 pub fn a_commit_after_a_rebalance_frees_all_keys(fixture: &impl Fixture) {
@@ -109,7 +109,7 @@ pub fn a_heartbeat_prolongs_the_leases_of_a_session_that_have_moved(fixture: &im
         (deadline() > later).then_some(())
     });
     drop(session);
-    eventually(|| (b.node().holder("key") == Ok(None)).then_some(()));
+    eventually(|| (b.node().local_holder("key") == Ok(None)).then_some(()));
 }
 
 pub fn guards_work_on_a_member_that_has_left(fixture: &impl Fixture) {

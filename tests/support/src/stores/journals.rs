@@ -56,7 +56,7 @@ pub fn assert_kept(members: &[&Cluster], tokens: &[FencingToken]) {
     for (key, token) in (0_u64..).zip(tokens) {
         let holder = |member: &&Cluster| match member.node().try_acquire(key, u64::MAX, LONG) {
             Ok(_) => panic!("I1: key {key} has lost its lease"),
-            Err(AcquireError::Held { .. }) => member.node().holder(key).ok()?,
+            Err(AcquireError::Held { .. }) => member.node().local_holder(key).ok()?,
             Err(_) => None,
         };
         assert_eq!(eventually(|| members.iter().find_map(holder)).token, *token);
@@ -109,11 +109,11 @@ pub fn every_kind_of_lock_survives_a_crash(fixture: &impl Fixture) {
         rival.try_lock_at(&space, 15, Mode::Shared).unwrap() > range,
         "I2"
     );
-    assert_eq!(node.holders(1_u64).unwrap().len(), 1);
+    assert_eq!(node.local_holders(1_u64).unwrap().len(), 1);
 
     node.validate("session", in_session).unwrap();
     session.close().unwrap();
-    assert_eq!(node.holder("session"), Ok(None));
+    assert_eq!(node.local_holder("session"), Ok(None));
 }
 
 pub fn no_durable_lock_is_lost_or_revived_while_members_crash_under_load(fixture: &impl Fixture) {
@@ -260,7 +260,7 @@ pub fn only_durable_locks_are_taken_over_from_a_member_that_is_cut_off(fixture: 
             .iter()
             .find_map(|member| member.node().release("durable", token).ok())
     });
-    let is_free = |member: &Cluster| member.node().holder("durable") == Ok(None);
+    let is_free = |member: &Cluster| member.node().local_holder("durable") == Ok(None);
     eventually(|| (is_free(&a) || is_free(&b)).then_some(()));
 }
 

@@ -84,7 +84,7 @@ impl Entry {
                 };
                 return true;
             }
-            Err(held @ AcquireError::Held { .. }) => match (self.promise, node.holder(key)) {
+            Err(held @ AcquireError::Held { .. }) => match (self.promise, node.local_holder(key)) {
                 (Promise::Free, now) => panic!("key {key} was revived: {held:?}, now {now:?}"),
                 (Promise::Held(token), _) => token,
                 (Promise::None, Ok(Some(holder))) => holder.token,
