@@ -118,8 +118,8 @@ impl Service {
 
 type Request = for<'n> fn(&'n Node, &'n Session<'n>, &str) -> Acquire<'n>;
 
-/// The bytes of the leader and of the follower with so many leases.
-fn bytes_with(count: usize, request: Request, fails_over: bool) -> [usize; 2] {
+/// The bytes of the leader, of the follower and of a snapshot with so many leases.
+fn bytes_with(count: usize, request: Request, fails_over: bool) -> [usize; 3] {
     let service = Service::new(Routing::Hashed { slots: SLOTS });
     let session = service.client.session(1, TTL).unwrap();
     let acquire = |number| {
@@ -134,13 +134,14 @@ fn bytes_with(count: usize, request: Request, fails_over: bool) -> [usize; 2] {
         service.fail_over();
     }
     // A snapshot leaves the images as small as they are.
-    for (_, replica) in &service.servers {
-        replica.snapshot().unwrap();
-    }
+    let replicas = service.servers.iter().map(|(_, replica)| replica);
+    let stored = replicas.map(|replica| replica.snapshot().unwrap().len());
+    let stored = stored.max().unwrap();
     assert_eq!(service.leader().0.len(), count);
     drop(leases);
     drop(session);
-    service.into_bytes()
+    let [leader, follower] = service.into_bytes();
+    [leader, follower, stored]
 }
 
 #[test]
@@ -153,16 +154,16 @@ fn a_held_lease_takes_few_bytes_on_each_replica() {
         let in_session: Request = |_, session, name| session.acquire(name);
         let mut misses = vec![];
         for (kind, request, fails_over, most) in [
-            ("plain", plain, false, [680, 200]),
-            ("taken over", plain, true, [720, 200]),
-            ("with options", with_options, false, [2550, 760]),
-            ("renewed", renewed, false, [2550, 760]),
-            ("in a session", in_session, false, [2450, 820]),
+            ("plain", plain, false, [680, 200, 90]),
+            ("taken over", plain, true, [720, 200, 90]),
+            ("with options", with_options, false, [2550, 760, 145]),
+            ("renewed", renewed, false, [2550, 760, 145]),
+            ("in a session", in_session, false, [2450, 820, 100]),
         ] {
             let [few, many] = [1, LEASES].map(|count| bytes_with(count, request, fails_over));
-            let each = [0, 1].map(|at| (many[at] - few[at]) / (LEASES - 1));
-            println!("{kind}: {each:?} bytes on the leader and on a follower");
-            if each[0] > most[0] || each[1] > most[1] {
+            let each = [0, 1, 2].map(|at| (many[at] - few[at]) / (LEASES - 1));
+            println!("{kind}: {each:?} bytes on the leader, on a follower and in a snapshot");
+            if each.iter().zip(most).any(|(&bytes, most)| bytes > most) {
                 misses.push((kind, each));
             }
         }
