@@ -284,7 +284,7 @@ impl Args {
         }
         if page.unnamed > 0 {
             note(&format!(
-                "locks that were left out since their names are unknown: {}",
+                "locks that were left out since their clients or names are unknown: {}",
                 page.unnamed
             ));
         }
