@@ -68,7 +68,7 @@ async fn try_to_found(member: &dyn RaftService) -> Result<(), String> {
         if peer.peers != member.peers {
             return Err(format!(
                 "{address} has other peers: give all nodes of a new group the same list (it has {}, \
-                 and this node {})",
+                 and this node {}), and spell each one's own address as in that list",
                 peer.peers.join(","),
                 member.peers.join(",")
             ));
