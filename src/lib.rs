@@ -157,3 +157,19 @@ pub mod failpoints {
 pub mod internals {
     pub use crate::wheel::internals::Timers;
 }
+
+/// Keeps its input only with the feature `node`, for the shared code of the tests. That feature
+/// can't turn on one of a dev-dependency: `cargo install` would then refuse the package.
+#[cfg(feature = "node")]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __with_node {
+    ($($code:tt)*) => { $($code)* };
+}
+
+#[cfg(not(feature = "node"))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __with_node {
+    ($($code:tt)*) => {};
+}

@@ -26,12 +26,13 @@ pub mod seeds;
 #[cfg(unix)]
 pub mod servers;
 pub mod setup;
-#[cfg(feature = "node")]
-pub mod stores;
 pub mod task;
-#[cfg(feature = "node")]
-pub mod tenancies;
 pub mod threads;
 pub mod timeout;
 #[cfg(target_os = "linux")]
 pub mod unsynced;
+
+tenure::__with_node! {
+    pub mod stores;
+    pub mod tenancies;
+}

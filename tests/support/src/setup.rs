@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-#[cfg(feature = "node")]
-use tenure::node::{Export, Node, Routing, Span};
 use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, ToKey};
+
+tenure::__with_node! {
+    mod nodes;
+    pub use self::nodes::{move_shard, promised};
+}
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const HOUR: Duration = Duration::from_secs(3600);
@@ -29,28 +32,12 @@ pub fn manual() -> (LockManager, ManualClock) {
 pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
     let clock = ManualClock::new();
     let builder = builder.clock(clock.clone()).driver(false);
-    #[cfg(feature = "node")]
-    if coordinates() {
-        return (coordinating(builder), clock);
+    tenure::__with_node! {
+        if coordinates() {
+            return (nodes::coordinating(builder), clock);
+        }
     }
     (builder.build().expect("these options are in order"), clock)
-}
-
-/// The manager of a coordinating node. It has three shards, so that one `advance` serves all.
-/// No other node has a clock.
-#[cfg(feature = "node")]
-fn coordinating(locks: Builder) -> LockManager {
-    let node = Node::builder("tests", Routing::Hashed { slots: 3 }).locks(locks);
-    let node = node
-        .coordinating()
-        .clock_drift(0.0)
-        .build()
-        .expect("a node has these options");
-    for slot in 0..3 {
-        node.open(slot..slot + 1, 1).unwrap();
-    }
-    println!("{COORDINATED}");
-    LockManager::clone(&node)
 }
 
 /// With a capacity of so many leases.
@@ -79,27 +66,9 @@ pub fn two_keys(manager: &LockManager) -> [Key; 2] {
     keys
 }
 
-/// Moves a shard by way of its bytes.
-#[cfg(feature = "node")]
-pub fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
-    let span = &span.into();
-    from.freeze(span).unwrap();
-    let export = from.export(span, epoch).unwrap();
-    let read = Export::from_bytes(&export.to_bytes()).unwrap();
-    assert_eq!(read, export);
-    to.import(&read, epoch).unwrap();
-    from.close(span).unwrap();
-}
-
 /// The part of a time on another node's clock that a node promises by default.
 pub fn less_drift(time: Duration) -> Duration {
     time / 100 * 99
-}
-
-/// The deadline that this node promises now for that time on another node's clock.
-#[cfg(feature = "node")]
-pub fn promised(node: &Node, time: Duration) -> tenure::Timestamp {
-    node.now().saturating_add(less_drift(time))
 }
 
 /// So many milliseconds, which are so many ticks.
