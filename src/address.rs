@@ -9,7 +9,7 @@ pub mod lookup;
 use std::net::{IpAddr, Ipv6Addr};
 
 /// A name in DNS has up to 253 bytes.
-pub const LONGEST_HOST: usize = 255;
+pub(crate) const LONGEST_HOST: usize = 255;
 
 /// The part of an address that is at fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub fn split(address: &str) -> Result<(&str, Option<u16>), Malformed> {
 
 /// Whether the text is a name or an IP address, without brackets.
 #[must_use]
-pub fn is_host(host: &str) -> bool {
+pub(crate) fn is_host(host: &str) -> bool {
     let is_word = |text: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         !text.is_empty() && text.bytes().all(is_allowed)

@@ -17,7 +17,7 @@ pub mod pem;
 ))]
 pub mod tls;
 #[cfg(any(feature = "network", feature = "server"))]
-pub mod validity;
+pub(crate) mod validity;
 
 use std::collections::HashSet;
 

@@ -51,7 +51,7 @@ pub fn authorities(text: &[u8]) -> Result<RootCertStore, Unusable> {
 /// # Errors
 ///
 /// If there is none, or it is incomplete.
-pub fn key(text: &[u8]) -> Result<PrivateKeyDer<'static>, Unusable> {
+pub(crate) fn key(text: &[u8]) -> Result<PrivateKeyDer<'static>, Unusable> {
     PrivateKeyDer::from_pem_slice(text).map_err(|error| match error {
         Error::NoItemsFound => Unusable::Lacks("unencrypted private key"),
         _ => Unusable::Invalid,

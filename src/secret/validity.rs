@@ -14,11 +14,11 @@ const LONGEST_NOTICE: Duration = Duration::from_hours(30 * 24);
 
 /// The time in which all certificates of a chain are valid, unless none has readable dates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Validity(Option<(DateTime, DateTime)>);
+pub(crate) struct Validity(Option<(DateTime, DateTime)>);
 
 /// Why a chain needs an operator. Its message follows a subject, such as "the certificate".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Concern {
+pub(crate) enum Concern {
     /// It becomes valid at that time.
     Early(DateTime),
     /// It is in the last sixth of its lifetime, and in its last 30 days.
@@ -30,7 +30,7 @@ pub enum Concern {
 impl Validity {
     /// It leaves out a certificate whose dates can't be read.
     #[must_use]
-    pub fn of(chain: &[CertificateDer<'_>]) -> Self {
+    pub(crate) fn of(chain: &[CertificateDer<'_>]) -> Self {
         let certificates = chain
             .iter()
             .filter_map(|bytes| Certificate::from_der(bytes).ok());
@@ -46,14 +46,14 @@ impl Validity {
 
     /// The time from 1970 until its end, or zero.
     #[must_use]
-    pub fn expiry(&self) -> Duration {
+    pub(crate) fn expiry(&self) -> Duration {
         self.0
             .map_or(Duration::ZERO, |(_, end)| end.unix_duration())
     }
 
     /// By the system's clock.
     #[must_use]
-    pub fn concern(&self) -> Option<Concern> {
+    pub(crate) fn concern(&self) -> Option<Concern> {
         let (begin, end) = self.0?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default();

@@ -25,7 +25,7 @@ pub const MAX_DURATION: Duration = Duration::from_hours(100 * 365 * 24);
 pub const MAX_SIZE: usize = usize::MAX >> 10;
 
 /// Tokens can't be lowered again, so a bound for them has to leave half of all.
-pub fn check_token_bound(token: u64) -> Result<(), String> {
+pub(crate) fn check_token_bound(token: u64) -> Result<(), String> {
     const HIGHEST: u64 = 1 << 62;
     if token > HIGHEST {
         return Err(format!(

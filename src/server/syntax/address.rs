@@ -82,7 +82,7 @@ fn is_number(text: &str) -> bool {
 impl Address {
     /// The host, if it is an IP address.
     #[must_use]
-    pub fn ip(&self) -> Option<IpAddr> {
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
         let Host::Named(host) = &self.host else {
             return None;
         };
