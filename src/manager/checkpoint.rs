@@ -28,6 +28,9 @@ impl LockManager {
     /// lease of its own, since the session's handle is gone after a restart. It lasts as long as
     /// the session would have lasted without another keep-alive.
     ///
+    /// On a node it has only the keys that the node serves, and no shards or epochs. A node keeps
+    /// its locks in a journal or a log instead.
+    ///
     /// Takes time and memory in the number of leases and buckets.
     ///
     /// ```

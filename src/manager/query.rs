@@ -122,6 +122,9 @@ impl LockManager {
 }
 
 /// # Lists, events and histograms
+///
+/// On a node these cover only the keys that it serves, and so none on a client. `Node::inspect`
+/// lists those of all nodes.
 impl LockManager {
     /// Returns an iterator over the live leases, in no particular order.
     ///

@@ -14,7 +14,7 @@ impl LockManager {
     ///
     /// Returns `false` if the manager may not grant leases by then: it has no authority, or has
     /// resigned. Returns `true` at once if the manager has no reservation. A [`Node`](crate::Node)
-    /// with a term waits for that to be extended.
+    /// with a term waits for that to be extended, but not for shards: `Cluster::served` does that.
     #[must_use]
     pub fn wait_for_authority(&self, timeout: Duration) -> bool {
         let has_keeper = self.engine.authority().standing().is_some();
@@ -54,7 +54,7 @@ impl LockManager {
     /// the drop, so the authority is left to run out.
     ///
     /// Takes time in the number of buckets. Does nothing without a reservation, and so on a node.
-    /// To step down there, call `LogReplica::deposed` or `Cluster::leave`.
+    /// To step down there, call `LogReplica::deposed`, `Cluster::leave` or `Group::shutdown`.
     pub fn resign(&self) {
         if self.engine.authority().standing().is_some() {
             self.engine.authority().resign();

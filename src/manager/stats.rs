@@ -81,6 +81,8 @@ pub struct Stats {
 }
 
 /// # Counters and memory
+///
+/// On a node these count only the keys that it serves, and so none on a client.
 impl LockManager {
     /// Returns the number of leases that are held.
     ///

@@ -288,6 +288,7 @@ impl Node {
     /// next one comes in time. A wait for a lock has only its own limit, and outlasts any outage. A
     /// drop never waits.
     ///
+    /// It replaces the node's transport, so don't call it on a client or on a node that listens.
     /// [`Forwarded`](Forwarded#your-own-transport) has an example.
     pub fn forward_with(
         &self,
