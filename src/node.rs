@@ -169,9 +169,19 @@ pub struct Node {
     name: Arc<str>,
     label: Arc<str>,
     fingerprint: u128,
-    /// Whether this handle came from a cluster, which keeps the only one that changes shards.
-    is_managed: bool,
+    origin: HandleOrigin,
     grants: builder::Grants,
+}
+
+/// Where a handle of a node came from. Only one from the builder changes shards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HandleOrigin {
+    Builder,
+    /// A cluster or a group, which keeps the builder's handle, and extends the term too.
+    Member,
+    /// With a shard of its own, a client would grant keys beside the node that serves them.
+    #[cfg(feature = "network")]
+    Client,
 }
 
 /// A shard as one node knows it.
@@ -213,7 +223,7 @@ impl Node {
 
     /// The handler for a call that changes the shards in these spans.
     fn changer(&self, spans: &[Span]) -> Result<NodeHandler<'_>, ShardError> {
-        if self.is_managed {
+        if self.origin != HandleOrigin::Builder {
             return Err(ShardError::Managed);
         }
         if spans.iter().any(|span| self.logs.manages(span)) {
@@ -249,10 +259,11 @@ impl Node {
         self.handler().routes.shortest_epoch() / 4
     }
 
-    /// A handle of this node for the user of a cluster. It and its clones change no shard.
-    fn managed(&self) -> Self {
+    /// A handle of this node for the user of a member or a client. It and its clones change no
+    /// shard.
+    fn handed_out_by(&self, origin: HandleOrigin) -> Self {
         Self {
-            is_managed: true,
+            origin,
             ..self.clone()
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::label::{cut_label, default_label};
 use super::server::NodeServer;
-use super::{Node, Routing, seam};
+use super::{HandleOrigin, Node, Routing, seam};
 use crate::clock::limits::Drift;
 use crate::error::BuildError;
 use crate::manager::Builder;
@@ -211,7 +211,7 @@ impl NodeBuilder {
             routing: self.routing,
             name: self.cluster.into(),
             label: label.into(),
-            is_managed: false,
+            origin: HandleOrigin::Builder,
             grants: self.grants,
         };
         if let Some(keeps) = self.key_names {

@@ -4,7 +4,7 @@ mod horizon;
 
 use std::time::Duration;
 
-use super::{Node, ShardError, Span};
+use super::{HandleOrigin, Node, ShardError, Span};
 use crate::types::Timestamp;
 
 /// # Terms
@@ -66,7 +66,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn extend_term(&self, until: Timestamp) {
-        if self.has_term() && !self.is_managed {
+        if self.has_term() && self.origin != HandleOrigin::Member {
             self.locks.engine().authority().extend_term(until);
         }
     }

@@ -146,7 +146,7 @@ pub enum ShardError {
         span: Span,
     },
     /// The node belongs to a [`Cluster`](crate::node::cluster::Cluster), which alone changes its
-    /// shards.
+    /// shards. Or it belongs to a `Group`, which has all shards, or to a `Client`, which has none.
     Managed,
     /// A [`LogReplica`](crate::node::LogReplica) alone changes these shards, and no shard opens
     /// without a journal on its node.
@@ -307,8 +307,8 @@ impl fmt::Display for ShardError {
                 "the shard of {span} is not led by this journal: move it into this log first, with `snapshot_of`"
             ),
             Self::Managed => f.write_str(
-                "a cluster manages the shards of this node: call `split`, `merge`, `move_shard` or `leave` of the \
-                 `Cluster`",
+                "the shards of a member or a client can't be changed through its node: call `split`, `merge`, \
+                 `move_shard` or `leave` of a `Cluster`, or build a node of your own",
             ),
             Self::ManagedByLog => f.write_str(
                 "a log manages the shards of this node: give the span to a `LogReplica`, and call its `split`, `merge`, \

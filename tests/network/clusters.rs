@@ -1,5 +1,6 @@
 //! Members of a `Cluster` that listen, and their clients.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -7,14 +8,14 @@ use std::time::Duration;
 
 use tenure::node::cluster::{Changes, Cluster, Memory, SessionId, Store, StoreError};
 use tenure::node::network::{Client, NetworkError, Peer};
-use tenure::node::{Node, Routing};
+use tenure::node::{LogReplica, Node, Routing, ShardError};
 use tenure::{AcquireError, KeyHash, LockManager, Mode};
 use tenure_test_support::stores::done;
 use tenure_test_support::stores::switch::Switch;
 use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::proxy::Proxy;
-use crate::{ANY_PORT, LONG, assert_works, connect, join, member, node, plain};
+use crate::{ANY_PORT, LONG, SLOTS, assert_works, connect, join, member, node, plain};
 
 /// A store that counts the writes of all its handles.
 #[derive(Clone, Default)]
@@ -439,4 +440,19 @@ fn a_tool_discovers_the_options_of_a_cluster() {
     let name = "a name that is long enough to be hashed";
     let lease = tool.try_acquire(name, 1, LONG).unwrap();
     member.node().validate(name, lease.token()).unwrap();
+}
+
+/// It would grant the keys of that shard itself, beside the member that serves them.
+#[test]
+fn a_client_takes_no_shard() {
+    let member = join(member(Memory::new()).listen(&plain()));
+    let _held = member.node().try_acquire("alice", 1, LONG).unwrap();
+    let client = connect(&plain(), member.listener().unwrap().address());
+
+    let opened = client.open(0..SLOTS, 100);
+    let second = client.try_acquire("alice", 2, LONG);
+    assert_matches!(second, Err(AcquireError::Held { .. }));
+    assert_matches!(opened, Err(ShardError::Managed));
+    assert!(LogReplica::new(&client, 1, 0..SLOTS).is_err());
+    assert!(client.shards().is_empty());
 }

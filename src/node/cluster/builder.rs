@@ -21,7 +21,7 @@ use super::{Cluster, ClusterError, Hooks, MemberHandle, Pending, Store};
 #[cfg(feature = "network")]
 use crate::node::network::{BoundSocket, Network};
 use crate::node::telemetry::MemberProbe;
-use crate::node::{Node, NodeBuilder, Routing, Span};
+use crate::node::{HandleOrigin, Node, NodeBuilder, Routing, Span};
 use crate::types::{Epoch, SharedSort};
 
 const DEFAULT_SHARDS: u32 = 64;
@@ -477,7 +477,7 @@ impl ClusterBuilder {
         let joining = PendingJoin {
             cluster: Cluster(Arc::new(MemberHandle {
                 shared: Arc::clone(&shared),
-                node: shared.node.managed(),
+                node: shared.node.handed_out_by(HandleOrigin::Member),
             })),
             reply,
             begun: Instant::now(),

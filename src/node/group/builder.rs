@@ -10,7 +10,7 @@ use super::error::GroupError;
 use super::start::{self, CheckedOptions};
 use super::{Group, GroupHandle, recovery};
 use crate::node::network::{Network, Pending, check_addresses};
-use crate::node::{Node, NodeBuilder};
+use crate::node::{HandleOrigin, Node, NodeBuilder};
 use crate::raft::Timeouts;
 
 /// Each member has connections to each other one, and the leader sends each entry to all.
@@ -90,7 +90,7 @@ impl GroupBuilder {
                 threads.run_while_awaited(settings.crash.clone(), async move {
                     let shared = start::join(node.clone(), listener, settings).await?;
                     let mut node = node;
-                    node.is_managed = true;
+                    node.origin = HandleOrigin::Member;
                     Ok(Group(Arc::new(GroupHandle { shared, node })))
                 }),
             )

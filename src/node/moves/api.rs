@@ -26,8 +26,8 @@ use crate::types::Epoch;
 /// name a shard need its exact span, and fail with [`Overlaps`](ShardError::Overlaps) or
 /// [`NotInState`](ShardError::NotInState) otherwise.
 ///
-/// On [the node of a cluster](crate::node::cluster::Cluster::node) they all fail with
-/// [`Managed`](ShardError::Managed): ask the cluster for the change. For the shards of a
+/// On [the node of a cluster](crate::node::cluster::Cluster::node), a group or a client they all
+/// fail with [`Managed`](ShardError::Managed): ask the cluster for the change. For the shards of a
 /// [`LogReplica`](crate::node::LogReplica) they fail with
 /// [`ManagedByLog`](ShardError::ManagedByLog), and so does any `open` or `import` on its node.
 ///

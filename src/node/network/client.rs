@@ -18,7 +18,7 @@ use super::pending::Pending;
 use super::threads::NetworkThreads;
 use crate::LockManager;
 use crate::node::pacing::backoff;
-use crate::node::{Node, NodeBuilder};
+use crate::node::{HandleOrigin, Node, NodeBuilder};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
@@ -108,14 +108,15 @@ impl Client {
             }
         });
         Ok(Self {
-            node,
+            node: node.handed_out_by(HandleOrigin::Client),
             dialer,
             threads,
             call_timeout,
         })
     }
 
-    /// The node, for all calls about locks.
+    /// The node, for all calls about locks. It takes no shard: such calls fail with
+    /// [`Managed`](crate::node::ShardError::Managed).
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
