@@ -259,8 +259,11 @@ impl NodeBuilder {
     ///   token only from a pending `lost`, or from a call before that deadline.
     /// - A deposed leader reports no loss, true or false. `lost` then waits until that node learns
     ///   of its successor, until the next renewal, or until the deadline.
+    /// - A watch by token has no guard, and may resolve up to 250 ms late if its node falls silent.
+    /// - A renewal gives up after a third of its TTL, to leave time for the next one.
     /// - After a drop, the coordinator tries to free the locks for two TTLs, up to five minutes.
-    /// - The waiters of a crashed coordinator leave their queues within six seconds.
+    /// - The waiters of a crashed coordinator leave their queues within six seconds. One whose turn
+    ///   comes before may still get the key, which is then locked for one TTL.
     /// - A session expires unless, within each TTL, the shards of all its leases answer one
     ///   heartbeat.
     /// - A shard remembers the end of a holder for one TTL. A request that the network delays for
@@ -303,15 +306,17 @@ impl NodeBuilder {
     ///    without a guard on this node. A grant may be revoked before it is polled, and has its
     ///    `lock_delay` even if it is never taken. After a cancelled upgrade, the shard may list a
     ///    newer token. After a renewal that was answered too late, the shard keeps the lease for
-    ///    that TTL.
+    ///    that TTL. Another node's change reaches the `deadline` only while `lost` is pending.
     /// 2. A request misses a loss in another shard. A failed `lock_all`, `prepare` or renewal may
     ///    have changed some locks. A try behind a waiting range may name that range. `at_least`
     ///    skips 2^20 tokens at most, and an unknown token may be `Expired`. A pool's members are
     ///    not in the order of joining. Under `Ranges`, a long key needs its name.
     /// 3. A cycle through a lease, a permit or a limit of capacity lasts until `max_wait`, even
     ///    with `deadlock_detection`. A wait keeps its place between two timeouts only in a loop.
-    /// 4. Another node's `set_ttl` does not stop `auto_renew`.
-    /// 5. A release by token may wait until a guard on another node is dropped or detached.
+    /// 4. `prepare` renews too. Another node's `set_ttl` does not stop `auto_renew`.
+    /// 5. Each acquisition of a reentrant lease is a *hold*. A guard may end with the TTL of its
+    ///    own hold, while other holds keep the lease. A release by token may end another hold than
+    ///    on a manager. It may wait until a guard on another node is dropped or detached.
     /// 6. No reentrant request enters a lease after its `transfer`, since its new owner may be on
     ///    any coordinator. The search for deadlocks does not follow it either.
     /// 7. `lost` by token may resolve at any time after an upgrade.
@@ -344,6 +349,19 @@ impl NodeBuilder {
     /// A request has up to 2,048 locks or 256 KiB. A heartbeat, `prepare` or commit sends a digest
     /// or the shards in place of the locks. It names them in a second request only after a change,
     /// such as a move. With a journal, each call but a transaction's grant waits for one commit.
+    ///
+    /// So the heartbeat of a session, or of the leases with `auto_renew` and one TTL, does not grow
+    /// with their number. These are the exceptions:
+    ///
+    /// - It names a lease once after its grant, after a change such as a `renew`, and after a move
+    ///   or failover of its shard.
+    /// - It names all leases on a node once, if over 1,024 of them have changed since the last
+    ///   heartbeat.
+    /// - It always names a transaction, the keys of an `acquire_all`, a lease that was entered
+    ///   again, and one near its `max_hold`.
+    ///
+    /// A drop is cheaper than `release`. It usually shares the next write of the key's node, for
+    /// which it waits up to 20 ms.
     ///
     /// A shard remembers each ended lease of a coordinator for a TTL.
     pub fn coordinating(mut self) -> Self {
@@ -418,6 +436,10 @@ impl NodeBuilder {
     /// The keys of other nodes fail with `NotServed`. A guard ends when its shard leaves the node,
     /// and its lease lives on by token. Of this option and `coordinating`, the later one counts.
     ///
+    /// The automatic renewal of a lease or a transaction moves with the lock. That of a session or
+    /// a `MultiLease` does not. A guard works again if the move is cancelled, or if the shard
+    /// returns.
+    ///
     /// ```
     /// use std::time::Duration;
     /// use tenure::node::{LogReplica, Node, Routing};
@@ -477,6 +499,23 @@ impl NodeBuilder {
     /// At the limit, requests for further locks fail with
     /// [`Overloaded`](crate::AcquireError::Overloaded). Renewals and releases are taken up to twice
     /// the limit, and have to wait beyond that. See [overload](crate::manual::overload).
+    ///
+    /// # A slow node
+    ///
+    /// Apart from this option, a node limits the requests for new locks that each coordinator may
+    /// have under way. It lowers that limit while its messages arrive over 200 ms late. Further
+    /// requests wait on the coordinator, but not those of a transaction with a lock on that node.
+    ///
+    /// They fail with `Overloaded` once callers give up before their requests are sent, or if a
+    /// request would wait for half the call timeout. If the node does not answer at all, a wait
+    /// goes on, and a try fails with `Unanswered` after the call timeout.
+    ///
+    /// While a node is slow, a coordinator sends only one exclusive wait for each key, and keeps
+    /// the others back. No list shows those, and a later caller of another coordinator may pass
+    /// them.
+    ///
+    /// With very many clients, the node asks each one to pause for up to 8 s between its requests.
+    /// A failover or a dead client is then noticed later.
     pub fn max_pending_requests(mut self, requests: usize) -> Self {
         self.max_pending_requests = requests;
         self

@@ -123,6 +123,15 @@ use super::{Node, ShardError, Span};
 /// wound-wait it may also abort a transaction that has not prepared. A [term](Node#terms) keeps it
 /// from granting at all.
 ///
+/// # Several logs
+///
+/// Give each log its own id, and give a server the same number in all its logs. Let one log begin
+/// with all keys. Build the replicas of each further one with `LogReplica::builder` and no shards.
+/// Then call `move_to` on the leader of the old log.
+///
+/// During a move, the two logs talk through their proposals. So pass each proposal to the log that
+/// `Proposal::log` names, even if another server leads it.
+///
 /// # Logs without elections
 ///
 /// Call [`elected`](Self::elected) once on each node. The last claim wins, and the other replicas
@@ -468,6 +477,8 @@ impl LogReplica {
     /// served until the target's leader has answered. Then it is frozen, for about three commits
     /// and two more for each further 500 KiB of locks. Its locks do not age on their way. Once it
     /// has left, each leader of this log goes on with the move.
+    ///
+    /// Your data may move before or after its locks, since the tokens keep rising.
     pub fn move_to(&self, span: impl Into<Span>, log: u64) -> Change {
         self.request(Request::Move {
             span: span.into(),

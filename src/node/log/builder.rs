@@ -54,7 +54,7 @@ impl LogBuilder {
 
     /// Sets the *base timeout*: the time within which your log commits an entry, even on a bad day.
     /// Default: 1 s. It counts as 1 ms at least and a day at most, on the node's clock. No value is
-    /// unsafe.
+    /// unsafe. A low one causes needless failovers, and a high one slow failovers.
     ///
     /// | after so many times the base timeout | |
     /// |---|---|

@@ -93,6 +93,10 @@ impl Security {
     /// Listeners and clients read the files once a second, and take new ones that have stayed the
     /// same for that time. Open connections go on. The former certificates stay in use while the
     /// files are incomplete or don't belong together, or if peers would refuse only the new one.
+    /// The event `certificate not reloaded` says why.
+    ///
+    /// The event `certificate expires soon` comes in the last sixth of a certificate's lifetime,
+    /// and 30 days before its end at the earliest.
     ///
     /// # Errors
     ///

@@ -96,7 +96,8 @@ impl Etcd {
     ///
     /// The file is read at each login. It may have several passwords, one on each line, and the
     /// first that works is used. So a password can be replaced without an outage: add the new one,
-    /// change it in the server, and remove the old one.
+    /// change it in the server, and remove the old one. While the file is missing or incomplete,
+    /// its former content stays in use.
     #[must_use]
     pub fn user_with_password_file(
         mut self,
