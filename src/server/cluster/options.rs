@@ -106,7 +106,7 @@ impl ClusterOptions {
     }
 
     /// The time until others serve the shards of a failed node, in whole seconds from 2 to 3,600; 5
-    /// by default. All nodes need the same.
+    /// by default. To change it, restart the nodes one at a time.
     pub fn term(mut self, term: Duration) -> Self {
         self.term = term;
         self
