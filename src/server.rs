@@ -42,10 +42,13 @@
 //!   `[name, kind, waiters, [[holder, token, ms left or -1] …]]`. The kind is `exclusive`,
 //!   `shared`, `permit`, the type of a collection, or `none` if the name has only waiters.
 //!
+//! A string gets a new token when its value changes. An element of a hash, set or sorted set gets
+//! one when it is added. So a reentrant lock keeps its token across its holds.
+//!
 //! # Redis commands
 //!
-//! Replies and errors are those of Redis 7.0. `SET … IFEQ`, `DELEX … IFEQ` and `DELIFEQ` are from
-//! later versions.
+//! Replies and errors are those of Redis 7.0, in RESP2 and RESP3. `SET … IFEQ`, `DELEX … IFEQ` and
+//! `DELIFEQ` are from later versions.
 //!
 //! - Strings: `SET` `GET` `MGET` `MSET` `MSETNX` `SETNX` `SETEX` `PSETEX` `GETSET` `GETDEL` `GETEX`
 //!   `GETRANGE` `STRLEN` `INCR` `INCRBY` `DECR` `DECRBY` `DELEX` `DELIFEQ`
@@ -87,8 +90,8 @@
 //! - In a transaction, a command that would wait replies nil at once. A deleted lock goes to its
 //!   first waiter, even if a later command of the transaction asks for it.
 //! - `WATCH` counts a new leader, or the move of a shard, as a change.
-//! - Scripts have `redis`, `string`, `table`, `math`, `coroutine`, `cjson` and `bit`. They can't
-//!   reach files or processes, or load bytecode.
+//! - Scripts have `redis`, `string`, `table`, `math`, `coroutine`, `cjson` and `bit`, but not
+//!   `cmsgpack` or `struct`. They can't reach files or processes, or load bytecode.
 //! - A script that raises an error keeps its changes, as in Redis. One that reaches a limit, or
 //!   gets `OOM`, `MISCONF` or `LOADING`, is undone. `pcall` does not catch that. There is no `BUSY`
 //!   state.

@@ -307,6 +307,8 @@ impl ServerBuilder {
     /// Its release names no holder, so no server can tell a retry from another release, and a retry
     /// adds a permit. Turn this on only if no client retries: each has Redisson 3.45.1 or later, or
     /// `setRetryAttempts(0)`. Give it to all nodes. `RPermitExpirableSemaphore` needs no option.
+    ///
+    /// A call whose reply is lost can still cost a permit for good.
     pub fn redisson_semaphores(mut self, are_granted: bool) -> Self {
         self.config.redisson_semaphores = are_granted;
         self

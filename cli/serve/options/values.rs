@@ -1,4 +1,6 @@
 //! The parsers of values. An error gives the cause alone: the merge adds the option and its value.
+//!
+//! A port alone means 127.0.0.1. Variables in paths and passwords are not expanded.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

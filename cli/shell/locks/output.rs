@@ -36,7 +36,10 @@ fn rows(entry: &Entry) -> impl Iterator<Item = [String; HEADER.len()]> {
     })
 }
 
-/// An array with one name on each line.
+/// An array with one name on each line: an object with `name`, `kind`, `waiters` and `holders`.
+///
+/// Each holder has `holder`, `token` and `left_ms`. The token is a string, and `left_ms` is `null`
+/// without a TTL. A name or holder that is not UTF-8 also appears as `name_hex` or `holder_hex`.
 pub(super) fn json(entries: &[Entry], out: &mut impl Write) -> io::Result<()> {
     json::write(&EntriesJson(entries), out)
 }
