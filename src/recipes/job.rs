@@ -52,7 +52,7 @@ const USUAL_DELAY: Duration = Duration::from_mins(2);
 /// - **A downtime skips no run**, whether of the callers or of the locks. Missed runs are
 ///   [caught up](Self::catch_up), the oldest first.
 /// - **A run that is not finished is taken over**: at once if its guard is dropped, and within the
-///   TTL if its machine crashes.
+///   TTL if its machine crashes. A machine that has dropped a run retries it only after a TTL.
 /// - **A late run does not delay the next one** on another machine, unless the job runs
 ///   [one at a time](Self::one_at_a_time).
 ///
@@ -161,6 +161,9 @@ impl Job {
 
     /// Returns the key of the job's leases, for [`LockManager::validate`] and
     /// [`LockManager::revoke`].
+    ///
+    /// A job does not lock its name. It keeps shared leases on this key: long ones as its record,
+    /// and a short one for each run.
     #[must_use]
     pub fn key(&self) -> Key {
         self.key.key

@@ -37,6 +37,7 @@ impl<'m> Transaction<'m> {
     /// arrival, with two exceptions. A transaction that has locked the key already comes before the
     /// others. And one may pass waiting transactions that have fewer locks, since it keeps more
     /// keys idle. It never passes a lease, and at most eight take a place right before one waiter.
+    /// That order keeps the chains of waits short, and deadlocks rare.
     ///
     /// The manager renews the transaction's other locks during the wait, however long that takes.
     /// So bound a wait that may be part of a deadlock across managers, or see
