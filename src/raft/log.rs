@@ -13,7 +13,8 @@
 //!
 //! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that
 //! grows, as those of the crate `raft-log` do. It also runs on Windows, and goes on after a full
-//! disk. `docs/contributors/benchmarks.md` compares it with other crates.
+//! disk. `fjall` appends and syncs about a quarter faster, which is a tenth of a commit. That does
+//! not pay for a new format of the directories.
 
 mod capacity;
 mod database;
