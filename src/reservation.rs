@@ -15,8 +15,9 @@
 //! A thread of the manager calls the backend. No operation on a lease ever waits for it.
 //!
 //! Here a *shard* is all the keys of one manager. A [`Node`](crate::Node) needs no reservation,
-//! since it has epochs. The manual has [an example](crate::manual::fencing#tokens-after-a-restart),
-//! and [`Builder::block_size`](crate::Builder::block_size) says when blocks are reserved.
+//! since it has epochs. The manual says [when you need
+//! one](crate::manual::fencing#tokens-after-a-restart), and
+//! [`Builder::block_size`](crate::Builder::block_size) says when blocks are reserved.
 //!
 //! # Backends
 //!

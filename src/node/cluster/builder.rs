@@ -98,7 +98,7 @@ impl ClusterBuilder {
     ///
     /// [Clients](Network::connect) and other members call it there, and it calls them. With the
     /// port 0, the system chooses one, and [`Cluster::address`] has it. The manual has
-    /// [an example](crate::manual::network).
+    /// [an example](crate::manual::cluster#write-a-member).
     #[cfg(feature = "network")]
     pub fn listen(mut self, network: &Network) -> Self {
         self.listens = Some(Listens {
