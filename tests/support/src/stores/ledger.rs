@@ -1,15 +1,21 @@
 //! A client that takes and frees durable locks, and checks each answer against what it was
 //! promised.
 
+use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tenure::node::Node;
-use tenure::{AcquireError, FencingToken, ReleaseError};
+use tenure::{AcquireError, FencingToken, Lease, ReleaseError};
 
 use super::eventually;
 
 const TTL: Duration = Duration::from_secs(3_600);
+/// The number of answers for each key that a failure shows.
+const HISTORY: usize = 48;
+/// The usual number of nodes that are asked in turn.
+const NODES: usize = 3;
 
 /// Only this ledger uses its keys.
 pub struct Ledger {
@@ -22,6 +28,8 @@ struct Entry {
     key: u64,
     promise: Promise,
     last: Option<FencingToken>,
+    /// The latest answers, without refusals that repeat.
+    history: VecDeque<(Instant, String)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,6 +46,7 @@ impl Ledger {
             key,
             promise: Promise::Free,
             last: None,
+            history: VecDeque::new(),
         };
         Self {
             keys: keys.map(entry).collect(),
@@ -65,27 +74,53 @@ impl Ledger {
 }
 
 impl Entry {
+    /// Adds the answer to the history, with the state of the key's shard on that node.
+    fn record<T: Debug>(&mut self, node: &Node, call: &str, answer: T) -> T {
+        let span = node.span_of(self.key).unwrap();
+        let shards = node.shards();
+        let shard = shards.iter().find(|shard| shard.span.overlaps(&span));
+        let shard = shard.map(|shard| (&shard.span, shard.state, shard.epoch));
+        let line = format!("{} {call}: {answer:?} in {shard:?}", node.label());
+        let mut last_round = self.history.iter().rev().take(NODES);
+        if !last_round.any(|(_, own)| *own == line) {
+            if self.history.len() == HISTORY {
+                self.history.pop_front();
+            }
+            self.history.push_back((Instant::now(), line));
+        }
+        answer
+    }
+
+    #[track_caller]
+    fn fail(&self, fault: &str) -> ! {
+        for (time, line) in &self.history {
+            eprintln!("{:?} ago: {line}", time.elapsed());
+        }
+        panic!("key {}: {fault}", self.key)
+    }
+
     /// Returns whether the node serves the key.
     fn change(&mut self, node: &Node) -> bool {
         let key = self.key;
-        let token = match node.try_acquire(key, key, TTL) {
-            Ok(lease) => {
-                let token = lease.detach();
-                assert!(
-                    !matches!(self.promise, Promise::Held(_)),
-                    "I1: key {key} was granted twice"
-                );
-                assert!(self.last.replace(token) < Some(token), "I2: key {key}");
-                let is_durable = node.durable(key, token).wait().is_ok();
-                self.promise = if is_durable {
+        let answer = node.try_acquire(key, key, TTL).map(Lease::detach);
+        let token = match self.record(node, "try_acquire", answer) {
+            Ok(token) => {
+                if matches!(self.promise, Promise::Held(_)) {
+                    self.fail("I1: it was granted twice");
+                }
+                if self.last.replace(token) >= Some(token) {
+                    self.fail("I2: its token did not rise");
+                }
+                let durable = self.record(node, "durable", node.durable(key, token).wait());
+                self.promise = if durable.is_ok() {
                     Promise::Held(token)
                 } else {
                     Promise::None
                 };
                 return true;
             }
-            Err(held @ AcquireError::Held { .. }) => match (self.promise, node.local_holder(key)) {
-                (Promise::Free, now) => panic!("key {key} was revived: {held:?}, now {now:?}"),
+            Err(AcquireError::Held { .. }) => match (self.promise, node.local_holder(key)) {
+                (Promise::Free, _) => self.fail("it was revived"),
                 (Promise::Held(token), _) => token,
                 (Promise::None, Ok(Some(holder))) => holder.token,
                 (Promise::None, _) => return false,
@@ -93,12 +128,16 @@ impl Entry {
             Err(_) => return false,
         };
         let was_promised = self.promise != Promise::None;
-        self.promise = match node.release(key, token) {
-            Ok(()) if node.flush(node.span_of(key).unwrap()).wait().is_ok() => Promise::Free,
-            Err(ReleaseError::Expired { .. }) if was_promised => {
-                panic!("key {key} has lost its token")
+        self.promise = match self.record(node, "release", node.release(key, token)) {
+            Ok(()) => {
+                let flushed = node.flush(node.span_of(key).unwrap()).wait();
+                match self.record(node, "flush", flushed) {
+                    Ok(()) => Promise::Free,
+                    Err(_) => Promise::None,
+                }
             }
-            _ => Promise::None,
+            Err(ReleaseError::Expired { .. }) if was_promised => self.fail("it has lost its token"),
+            Err(_) => Promise::None,
         };
         true
     }
